@@ -1,5 +1,6 @@
 //! Serves an image through our own `qemu-nbd`, and connects our client to it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::net::UnixStream;
@@ -32,6 +33,12 @@ pub enum Access {
     Fill,
 }
 
+impl Access {
+    fn is_read_only(self) -> bool {
+        matches!(self, Self::Read | Self::ReadDirect)
+    }
+}
+
 #[derive(Debug)]
 pub struct QemuExport {
     pub client: NbdClient,
@@ -53,21 +60,30 @@ impl QemuExport {
     }
 
     async fn start(node: &Node, access: Access, bitmap: Option<(&str, String)>) -> Result<Self, QemuError> {
-        let read_only = matches!(access, Access::Read | Access::ReadDirect);
-        let name = node.pseudo_name(read_only).ok_or(QemuError::Name)?;
+        let name = node.pseudo_name(access.is_read_only()).ok_or(QemuError::Name)?;
+        Self::start_named(name, node.secrets(), access, bitmap).await
+    }
+
+    /// Serves the image that QEMU calls `name`.
+    pub(super) async fn start_named(
+        name: String,
+        secrets: BTreeSet<String>,
+        access: Access,
+        bitmap: Option<(&str, String)>,
+    ) -> Result<Self, QemuError> {
         let cache = match access {
             Access::ReadDirect => "none",
             Access::Read | Access::Write => "writeback",
             Access::Fill => "unsafe",
         };
         let mut arguments = vec![format!("--shared={CONNECTIONS}"), format!("--cache={cache}")];
-        if read_only {
+        if access.is_read_only() {
             arguments.push("--read-only".to_owned());
         } else {
             arguments.push("--discard=unmap".to_owned());
         }
         arguments.extend(bitmap.iter().map(|(bitmap, _)| format!("--bitmap={bitmap}")));
-        arguments.extend(node.secrets());
+        arguments.extend(secrets);
         arguments.extend(["--".to_owned(), name]);
 
         let (server, streams) = blocking(move || Server::start(arguments, CONNECTIONS)).await?;

@@ -7,6 +7,7 @@ mod export;
 mod image;
 mod map;
 mod node;
+mod rbd;
 mod secret;
 mod server;
 pub mod tool;
@@ -18,6 +19,8 @@ pub use image::{
 };
 pub(crate) use map::{MapEntry, map};
 pub use node::{Node, VhdSize};
+#[doc(hidden)]
+pub use rbd::{CephAccess, RbdImage, RbdStatus};
 pub use secret::Secret;
 #[doc(hidden)]
 pub use server::REUSE_BUFFERS;

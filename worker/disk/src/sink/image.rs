@@ -16,7 +16,7 @@ use super::new_file::NewFile;
 use super::raw::is_device;
 use super::warnings::Warnings;
 use super::writeback::Writeback;
-use super::{DiskSink, Extent, SinkError, SinkSpec, check_range, clone, dependent_images, look_for_users};
+use super::{DiskAccess, DiskSink, Extent, SinkError, SinkSpec, check_range, clone, dependent_images, look_for_users};
 use crate::qemu::{self, Access, Node, QemuError, QemuExport, VhdSize};
 use crate::source::{Chain, DiskAttributes, DiskFormat, SourceError, VhdxPatch, examine_encrypted, in_use};
 
@@ -99,10 +99,10 @@ impl ImageSink {
     }
 
     /// Writes to a clone that later replaces the existing image. The image's other contents, such as snapshots, are kept.
-    pub(super) async fn open_clone(spec: &SinkSpec) -> Result<Option<Self>, SinkError> {
-        let asked = spec.clone();
+    pub(super) async fn open_clone(spec: &SinkSpec, access: &DiskAccess) -> Result<Option<Self>, SinkError> {
+        let (asked, access) = (spec.clone(), access.clone());
         let cloned = blocking(move || {
-            let (chain, _, warnings) = look_in_place(&asked)?;
+            let (chain, _, warnings) = look_in_place(&asked, &access)?;
             // A clone of one file would still write to the image's other extent files.
             if chain.node.is_device || !chain.is_one_file_each() {
                 return Ok::<_, SinkError>(None);
@@ -126,9 +126,19 @@ impl ImageSink {
         Ok(Some(sink))
     }
 
-    pub(super) async fn open_in_place(spec: &SinkSpec) -> Result<Self, SinkError> {
-        let asked = spec.clone();
-        let (chain, file, warnings) = blocking(move || look_in_place(&asked)).await?;
+    pub(super) async fn check_in_place(spec: &SinkSpec, access: &DiskAccess) -> Result<(), SinkError> {
+        let (asked, access) = (spec.clone(), access.clone());
+        let (chain, ..) = blocking(move || look_in_place(&asked, &access)).await?;
+        let failed = |source| failed(&spec.path, source);
+        let export = QemuExport::open(&chain.node, Access::Read).await.map_err(failed)?;
+        let size = export.client.size();
+        export.close().await.map_err(failed)?;
+        check_size(spec, size)
+    }
+
+    pub(super) async fn open_in_place(spec: &SinkSpec, access: &DiskAccess) -> Result<Self, SinkError> {
+        let (asked, access) = (spec.clone(), access.clone());
+        let (chain, file, warnings) = blocking(move || look_in_place(&asked, &access)).await?;
         let export = QemuExport::open(&chain.node, Access::Write)
             .await
             .map_err(|source| failed(&spec.path, source))?;
@@ -142,14 +152,7 @@ impl ImageSink {
         new: Option<NewFile>,
         warnings: Warnings,
     ) -> Result<Self, SinkError> {
-        let have = export.client.size();
-        if have != spec.size && have != whole(spec.format(), spec.size) {
-            return Err(SinkError::Size {
-                path: spec.path.clone(),
-                have,
-                need: spec.size,
-            });
-        }
+        check_size(spec, export.client.size())?;
         Ok(Self {
             path: spec.path.clone(),
             size: spec.size,
@@ -205,21 +208,31 @@ impl ImageSink {
     }
 }
 
+fn check_size(spec: &SinkSpec, have: u64) -> Result<(), SinkError> {
+    if have != spec.size && have != whole(spec.format(), spec.size) {
+        return Err(SinkError::Size {
+            path: spec.path.clone(),
+            have,
+            need: spec.size,
+        });
+    }
+    Ok(())
+}
+
 /// Opens an image to write to it in place. Refuses one that this would damage, or that other images need.
-fn look_in_place(spec: &SinkSpec) -> Result<(Chain, File, Warnings), SinkError> {
+fn look_in_place(spec: &SinkSpec, access: &DiskAccess) -> Result<(Chain, File, Warnings), SinkError> {
     let path = &spec.path;
     let failed = |source| SinkError::from_io("open", path, source);
-    let chain =
-        examine_encrypted(path, spec.format(), false, false, std::slice::from_ref(&spec.secret)).map_err(|error| {
-            match error {
-                SourceError::Missing(path) => SinkError::Missing(path),
-                SourceError::InUse { path, why } => SinkError::InUse { path, why },
-                SourceError::NotADisk(path) => SinkError::NotADisk(path),
-                other => SinkError::Image {
-                    source: Box::new(other),
-                },
-            }
-        })?;
+    let chain = examine_encrypted(path, spec.format(), false, access.allow_backing, &access.secrets(spec)).map_err(
+        |error| match error {
+            SourceError::Missing(path) => SinkError::Missing(path),
+            SourceError::InUse { path, why } => SinkError::InUse { path, why },
+            SourceError::NotADisk(path) => SinkError::NotADisk(path),
+            other => SinkError::Image {
+                source: Box::new(other),
+            },
+        },
+    )?;
     if let Some(why) = chain.why_not_written().map_err(failed)? {
         let path = path.clone();
         return Err(SinkError::NotWritable { path, why });
@@ -416,7 +429,7 @@ mod tests {
         let added = std::process::Command::new("qemu-img").args(words).status();
         assert!(added.unwrap().success());
 
-        let sink = ImageSink::open_in_place(&SinkSpec::new(&path, size)).await.unwrap();
+        let sink = crate::sink::open_in_place(&SinkSpec::new(&path, size)).await.unwrap();
         let written = Extent::new(4 << 20, 1 << 20);
         let data = vec![Bytes::from(vec![7; written.length as usize])];
         sink.write(written.offset, data).await.unwrap();

@@ -7,6 +7,7 @@ mod clone;
 mod dependent_images;
 mod direct;
 mod error;
+mod existing;
 mod image;
 mod new_file;
 mod owner;
@@ -31,6 +32,8 @@ use crate::source::{DiskAttributes, DiskFormat};
 pub use access::check_writable;
 pub use clone::{has_room, would_be as would_be_cloned};
 pub use error::SinkError;
+#[doc(hidden)]
+pub use existing::DiskAccess;
 use image::ImageSink;
 use new_file::NewFile;
 use qcow2::Qcow2Sink;
@@ -169,28 +172,12 @@ pub fn make_file(path: &Path, write: impl FnOnce(&File) -> std::io::Result<()>) 
 /// Clones an existing disk of the same size. The clone is written where it differs, and replaces the disk when finished.
 /// `None` if cloning is not possible; fall back to [`open_in_place`] then.
 pub async fn open_clone(spec: &SinkSpec) -> Result<Option<Arc<dyn DiskSink>>, SinkError> {
-    let asked = spec.clone();
-    match spec.format() {
-        DiskFormat::Raw if spec.secret.is_none() => {
-            let sink = blocking(move || RawSink::open_clone(&asked)).await?;
-            Ok(sink.map(|sink| Arc::new(sink) as Arc<dyn DiskSink>))
-        }
-        _ => {
-            let sink = ImageSink::open_clone(spec).await?;
-            Ok(sink.map(|sink| Arc::new(sink) as Arc<dyn DiskSink>))
-        }
-    }
+    DiskAccess::default().open_clone(spec).await
 }
 
 /// Opens an existing disk of the same size, to write where it differs. Refuses targets that are in use or that other images need.
 pub async fn open_in_place(spec: &SinkSpec) -> Result<Arc<dyn DiskSink>, SinkError> {
-    match spec.format() {
-        DiskFormat::Raw if spec.secret.is_none() => {
-            let spec = spec.clone();
-            Ok(Arc::new(blocking(move || RawSink::open_in_place(&spec)).await?))
-        }
-        _ => Ok(Arc::new(ImageSink::open_in_place(spec).await?)),
-    }
+    DiskAccess::default().open_in_place(spec).await
 }
 
 /// Refuses a block device that another process has open for writing, through any device node. Warns if not all processes are visible.

@@ -13,11 +13,12 @@ use tresor_storage::bounds::{DISKS_AT_ONCE, GRAIN, SEGMENT};
 use tresor_storage::chunk::{Fingerprinter, IdKeys, is_zero};
 use tresor_storage::recipe::{Child, Entry, NodeSource, Root, Tree};
 use tresor_storage::vault::VaultReader;
-use tresor_worker_disk::source::{self, SourceSpec, buffer};
+use tresor_worker_disk::sink::DiskAccess;
+use tresor_worker_disk::source::buffer;
 use tresor_worker_host::blocking::lock;
 
 use super::RestoreRequest;
-use super::place::PlacedDisk;
+use super::place::{PlacedDisk, spec_of};
 use crate::cores::Cores;
 use crate::error::WorkerError;
 
@@ -106,7 +107,7 @@ async fn compare_all_segments(
 /// Compares evenly spaced segments of a target until a deadline, for a preview. A small disk is compared in full.
 pub(super) async fn sample(
     reader: &Arc<VaultReader>,
-    placed: &PlacedDisk<'_>,
+    (placed, access): (&PlacedDisk<'_>, &DiskAccess),
     until: Instant,
 ) -> Result<Sample, WorkerError> {
     let failed = |source| WorkerError::Source {
@@ -115,11 +116,7 @@ pub(super) async fn sample(
     };
     let root = placed.disk.root;
     let comparison = Comparison::new(reader, root, Arc::new(Cores::new(1)?));
-    let spec = SourceSpec {
-        format: Some(placed.target.format),
-        ..SourceSpec::new(&placed.target.path)
-    };
-    let target = Box::pin(source::open_encrypted(&spec, vec![placed.secret.clone()]))
+    let target = Box::pin(access.open_source(&spec_of(placed, false)))
         .await
         .map_err(failed)?;
     let (mut found, begun) = (Sample::default(), Instant::now());

@@ -15,7 +15,7 @@ use tresor_storage::bounds::DISKS_AT_ONCE;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::throttle::ThrottleChain;
 use tresor_storage::vault::VaultReader;
-use tresor_worker_disk::sink::{self, DiskSink};
+use tresor_worker_disk::sink::{self, DiskAccess, DiskSink};
 use tresor_worker_disk::source::DiskFormat;
 use tresor_worker_disk::unfinished::UnfinishedDisks;
 use tresor_worker_host::blocking::blocking;
@@ -66,11 +66,23 @@ pub async fn run_disks<E: From<WorkerError>>(
 pub async fn run_disks_into<E: From<WorkerError>>(
     reader: &Arc<VaultReader>,
     request: &DisksRequest<'_>,
+    sinks: Vec<Arc<dyn DiskSink>>,
+    judge: impl Fn(&str, Result<RestoreOutcome, WorkerError>) -> Result<RestoreOutcome, E>,
+) -> Result<Vec<RestoreOutcome>, E> {
+    let access = vec![DiskAccess::default(); request.disks.len()];
+    run_disks_with(reader, request, &access, sinks, judge).await
+}
+
+/// As [`run_disks_into`]. `access` says for each disk how to open its target in place.
+pub async fn run_disks_with<E: From<WorkerError>>(
+    reader: &Arc<VaultReader>,
+    request: &DisksRequest<'_>,
+    access: &[DiskAccess],
     mut sinks: Vec<Arc<dyn DiskSink>>,
     judge: impl Fn(&str, Result<RestoreOutcome, WorkerError>) -> Result<RestoreOutcome, E>,
 ) -> Result<Vec<RestoreOutcome>, E> {
     let restored = tokio::select! {
-        restored = restore(reader, request, &mut sinks, &judge) => restored,
+        restored = restore(reader, request, access, &mut sinks, &judge) => restored,
         () = request.cancel.cancelled() => Err(WorkerError::Interrupted.into()),
     };
     if restored.is_err() {
@@ -100,6 +112,7 @@ impl Disk {
 async fn restore<E: From<WorkerError>>(
     reader: &Arc<VaultReader>,
     request: &DisksRequest<'_>,
+    access: &[DiskAccess],
     sinks: &mut Vec<Arc<dyn DiskSink>>,
     judge: &impl Fn(&str, Result<RestoreOutcome, WorkerError>) -> Result<RestoreOutcome, E>,
 ) -> Result<Vec<RestoreOutcome>, E> {
@@ -107,11 +120,11 @@ async fn restore<E: From<WorkerError>>(
     request.progress.set_total(sizes.sum());
     let mut opened = Vec::new();
     let files = &request.disks[sinks.len()..];
-    for placed in files {
+    for (placed, access) in files.iter().zip(&access[sinks.len()..]) {
         let target = match request.existing {
             Existing::InPlace => {
                 let found = in_place::open(
-                    placed,
+                    (placed, access),
                     (&reader.vault().ids, request.point, request.unfinished),
                     InPlaceMode::Beside,
                 )
@@ -124,7 +137,7 @@ async fn restore<E: From<WorkerError>>(
             }
             // ◆ A device cannot be renamed into place when complete. So it is guarded too, and cannot boot before it is complete.
             Existing::Overwrite if is_raw_device(placed) => in_place::open(
-                placed,
+                (placed, access),
                 (&reader.vault().ids, request.point, request.unfinished),
                 InPlaceMode::Itself,
             )
@@ -148,7 +161,15 @@ async fn restore<E: From<WorkerError>>(
         })
         .collect();
     if request.existing == Existing::InPlace {
-        Box::pin(compare(reader, request, (&mut disks, sinks), opened, &cores, judge)).await?;
+        Box::pin(compare(
+            reader,
+            (request, access),
+            (&mut disks, sinks),
+            opened,
+            &cores,
+            judge,
+        ))
+        .await?;
     } else {
         Box::pin(set_attributes(reader, request, &mut disks)).await;
     }
@@ -182,9 +203,9 @@ async fn restore<E: From<WorkerError>>(
         .zip(written)
         .zip(request.disks)
         .map(|((disk, (_, mut outcome)), placed)| async move {
-            let finished = match disk.is_there() {
-                true => in_place::leave(placed, disk.request.sink.as_ref()).await,
-                false => finish(&disk.request, &outcome).await,
+            let finished = match disk.in_place.as_ref().filter(|_| disk.is_there()) {
+                Some((target, _)) => target.leave(placed).await,
+                None => finish(&disk.request, &outcome).await,
             };
             outcome.warnings = disk.request.sink.warnings();
             outcome.warnings.extend(disk.warning.clone());
@@ -210,7 +231,7 @@ fn is_raw_device(placed: &PlacedDisk<'_>) -> bool {
 /// Compares each disk. If the free space does not cover a clone's differences, switches to writing the disk directly.
 async fn compare<E: From<WorkerError>>(
     reader: &Arc<VaultReader>,
-    request: &DisksRequest<'_>,
+    (request, access): (&DisksRequest<'_>, &[DiskAccess]),
     (disks, sinks): (&mut [Disk], &mut [Arc<dyn DiskSink>]),
     opened: Vec<InPlaceTarget>,
     cores: &Arc<Cores>,
@@ -228,12 +249,12 @@ async fn compare<E: From<WorkerError>>(
     };
     let mut promised = CloneReservations::default();
     for (at, (mut opened, mut found)) in opened.into_iter().zip(compared).enumerate() {
-        let placed = &request.disks[at];
+        let (placed, access) = (&request.disks[at], &access[at]);
         if opened.is_clone && !promised.takes(&placed.target.path, found.bytes()).await {
             sinks[at].abandon().await;
             let again = async {
                 let opened = in_place::open(
-                    placed,
+                    (placed, access),
                     (&reader.vault().ids, request.point, request.unfinished),
                     InPlaceMode::Itself,
                 )

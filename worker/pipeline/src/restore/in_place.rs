@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tresor_storage::chunk::IdKeys;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
-use tresor_worker_disk::sink::{self, DiskSink, SinkError};
+use tresor_worker_disk::sink::{self, DiskAccess, DiskSink, SinkError};
 use tresor_worker_disk::unfinished::{Entry, Mark, UnfinishedDisks};
 use tresor_worker_host::blocking::blocking;
 
@@ -40,20 +40,20 @@ pub(super) enum InPlaceMode {
 }
 
 pub(super) async fn open(
-    placed: &PlacedDisk<'_>,
+    (placed, access): (&PlacedDisk<'_>, &DiskAccess),
     (ids, point, list): (&IdKeys, &Manifest, &UnfinishedDisks),
     way: InPlaceMode,
 ) -> Result<InPlaceTarget, WorkerError> {
     let failed = |source| WorkerError::sink(&placed.disk.name, source);
     let spec = spec_of(placed, false);
     let clone = match way {
-        InPlaceMode::Beside => sink::open_clone(&spec).await.map_err(failed)?,
+        InPlaceMode::Beside => access.open_clone(&spec).await.map_err(failed)?,
         InPlaceMode::Itself => None,
     };
     let is_clone = clone.is_some();
     let inner = match clone {
         Some(clone) => clone,
-        None => sink::open_in_place(&spec).await.map_err(failed)?,
+        None => access.open_in_place(&spec).await.map_err(failed)?,
     };
     let path = std::path::absolute(&spec.path).unwrap_or(spec.path);
     let note = Note {
@@ -79,19 +79,20 @@ impl InPlaceTarget {
     pub(super) fn is_same(&self, differences: &Differences) -> bool {
         !self.is_marked && differences.bytes() == 0
     }
-}
 
-/// Finishes a disk that already matches the point, and discards any clone of it.
-///
-/// ◆ An earlier restore may have been killed right after its last write, which is then only in the page cache. So the disk is synced.
-pub(super) async fn leave(placed: &PlacedDisk<'_>, sink: &dyn DiskSink) -> Result<(), WorkerError> {
-    sink.abandon().await;
-    let path = placed.target.path.clone();
-    let synced = blocking(move || File::open(&path)?.sync_all()).await;
-    synced.map_err(|source| {
-        let path = &placed.target.path;
-        WorkerError::sink(&placed.disk.name, SinkError::from_io("sync", path, source))
-    })
+    /// Finishes a disk that already matches the point, and discards any clone of it.
+    ///
+    /// ◆ An earlier restore may have been killed right after its last write, which is then only in the page cache. So the disk is synced.
+    pub(super) async fn leave(&self, placed: &PlacedDisk<'_>) -> Result<(), WorkerError> {
+        let failed = |source| WorkerError::sink(&placed.disk.name, source);
+        if !self.is_clone {
+            return self.sink.finish().await.map_err(failed);
+        }
+        self.sink.abandon().await;
+        let path = placed.target.path.clone();
+        let synced = blocking(move || File::open(&path)?.sync_all()).await;
+        synced.map_err(|source| failed(SinkError::from_io("sync", &placed.target.path, source)))
+    }
 }
 
 /// Bytes reserved for clones, by file system.

@@ -5,6 +5,7 @@
 //!
 //! For an in-place restore, `compare` finds the differences, `in_place` chooses how to write them, and `guarded` handles power failures.
 
+mod changed_clusters;
 mod compare;
 mod disks;
 mod edges;
@@ -28,6 +29,10 @@ use tresor_storage::recipe::Root;
 use tresor_worker_disk::sink::DiskSink;
 use tresor_worker_host::progress::Progress;
 
+#[doc(hidden)]
+pub use changed_clusters::{CLUSTER, changed_clusters};
+#[doc(hidden)]
+pub use disks::run_disks_with;
 pub use disks::{DisksRequest, run_disks, run_disks_into};
 pub use pipeline::run;
 pub use place::spec_of;
@@ -35,6 +40,8 @@ pub use place::{
     Existing, PlacedDisk, choose_disks, make_folder, merge_gap, place_disks, refuse_wrong_names, refuse_wrong_targets,
 };
 pub use restore_preview::outlook;
+#[doc(hidden)]
+pub use restore_preview::outlook_with;
 pub use scan::preview;
 pub(crate) use share::MEMORY_MAX;
 pub use space_check::{free, lacking};

@@ -144,7 +144,9 @@ fn refuse_own_data(placed: &[PlacedDisk<'_>], existing: Existing) -> Result<(), 
         Existing::InPlace => Write::InPlace,
         Existing::Refuse | Existing::Overwrite => Write::Replace,
     };
-    for PlacedDisk { disk, target, .. } in placed {
+    // The name of an RBD image is no path of this host.
+    let is_remote = |placed: &PlacedDisk<'_>| placed.exists && placed.target.path.symlink_metadata().is_err();
+    for PlacedDisk { disk, target, .. } in placed.iter().filter(|placed| !is_remote(placed)) {
         let check =
             |path: &Path| path_guard::check_target(path, write).map_err(|source| WorkerError::sink(&disk.name, source));
         check(&target.path)?;

@@ -15,13 +15,13 @@ use tresor_storage::vault::{VaultReader, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::durable;
 use tresor_vocabulary::values::RestoreWay;
-use tresor_worker_disk::sink::{self, SinkError};
+use tresor_worker_disk::sink::{self, DiskAccess, SinkError};
 use tresor_worker_disk::source::in_use;
 use tresor_worker_host::blocking::blocking;
 
 use super::compare::{Sample, sample};
 use super::in_place::CloneReservations;
-use super::place::{Existing, PlacedDisk, refuse_missing_folder, refuse_wrong_names, refuse_wrong_targets};
+use super::place::{Existing, PlacedDisk, refuse_missing_folder, refuse_wrong_names, refuse_wrong_targets, spec_of};
 use super::scan::{RecipeScan, measure};
 use super::space_check;
 use crate::error::WorkerError;
@@ -40,6 +40,19 @@ pub async fn outlook(
     existing: Existing,
     merge_gap: u64,
 ) -> Result<RestorePlan, WorkerError> {
+    let access = vec![DiskAccess::default(); disks.len()];
+    outlook_with(reader, point, (disks, &access), to, existing, merge_gap).await
+}
+
+/// As [`outlook`]. `access` says for each disk how to open its target in place.
+pub async fn outlook_with(
+    reader: &Arc<VaultReader>,
+    point: &Manifest,
+    (disks, access): (&[PlacedDisk<'_>], &[DiskAccess]),
+    to: &Path,
+    existing: Existing,
+    merge_gap: u64,
+) -> Result<RestorePlan, WorkerError> {
     let until = Instant::now() + READS_MAX;
     let mut plan = RestorePlan::default();
     let place = refuse_missing_folder(disks, to);
@@ -50,7 +63,7 @@ pub async fn outlook(
     note_refusal(&mut plan, refused.err());
     let (mut first, mut comparing) = (Vec::new(), Duration::ZERO);
     let (mut reading, mut promised) = (Duration::ZERO, CloneReservations::default());
-    for placed in disks {
+    for (placed, access) in disks.iter().zip(access) {
         let root = placed.disk.root;
         let measured = Box::pin(measure(reader, root, merge_gap, Some(until))).await?;
         let all = |part: u64| scaled(part, root.segments(), measured.segments);
@@ -77,14 +90,23 @@ pub async fn outlook(
             bytes_free: None,
             bytes_written: Some(all(preview.bytes_data)),
         };
-        look(&mut plan, &mut disk, placed, existing).await;
+        match access.rbd {
+            Some(_) => disk.way = RestoreWay::InPlace.into(),
+            None => look(&mut plan, &mut disk, placed, existing).await,
+        }
+        if existing == Existing::InPlace && plan.refused.is_empty() {
+            let error = Box::pin(access.check_in_place(&spec_of(placed, false))).await.err();
+            note_refusal(&mut plan, error.map(|source| WorkerError::sink(&disk.name, source)));
+        }
         if existing == Existing::InPlace && placed.exists && plan.refused.is_empty() {
             let until = Instant::now() + COMPARES_MAX.saturating_sub(comparing);
-            let found = Box::pin(sample(reader, placed, until)).await.unwrap_or_else(|error| {
-                // The restore itself reports the error.
-                tracing::debug!(error = chain(&error), "could not compare a disk for a plan");
-                Sample::default()
-            });
+            let found = Box::pin(sample(reader, (placed, access), until))
+                .await
+                .unwrap_or_else(|error| {
+                    // The restore itself reports the error.
+                    tracing::debug!(error = chain(&error), "could not compare a disk for a plan");
+                    Sample::default()
+                });
             comparing += found.took;
             reading += leave_out(&mut plan, &mut disk, found, root.segments());
             let differ = differing(found, root.segments());
