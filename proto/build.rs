@@ -40,7 +40,6 @@ fn main() -> Result<(), Box<dyn Error>> {
         "RecoveryStep",
         "RecoveryCondition",
         "RecoveryRunMachine",
-        "DevicePlan",
         "RecoveryCommand",
         "FailoverPreview",
         "KeyAccess",
@@ -71,6 +70,11 @@ fn main() -> Result<(), Box<dyn Error>> {
         // The released request has these traits, and prost omits them once a message has repeated messages. The path includes the oneof.
         .type_attribute(".tresor.v1.ReportStoreRequest", "#[derive(Eq, Hash)]")
         .type_attribute(".tresor.v1.Accounting", "#[derive(Eq, Hash)]")
+        // The log and a host's notes keep this message.
+        .type_attribute(
+            ".tresor.v1.DevicePlan",
+            "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]",
+        )
         .codec_path("crate::input_limits::protobuf::LimitedCodec")
         .btree_map(".")
         .bytes(".")

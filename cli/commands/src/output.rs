@@ -59,3 +59,9 @@ pub(crate) fn note_more(app: &App, more: bool, rows: usize) {
             .note(&format!("showing only the first {rows}; --limit 0 shows all"));
     }
 }
+
+/// A line for a device that a plan maps or drops.
+pub(crate) fn device_change(plan: &tresor_proto::v1::DevicePlan) -> Option<String> {
+    let line = tresor_vocabulary::human::plain(&format!("{} is {}: {}", plan.device, plan.fate, plan.detail));
+    (plan.fate() != Some(tresor_vocabulary::values::DeviceFate::Same)).then_some(line)
+}

@@ -572,7 +572,9 @@ impl Command {
             Self::RaiseVersion {
                 to: to @ (BOUNDS_FORM | OBSERVATIONS_FORM | DAMAGE_FORM),
             } => *to,
-            Self::Observe(Observation::ProtocolLevel(..) | Observation::Unaccounted(..))
+            Self::Observe(
+                Observation::ProtocolLevel(..) | Observation::Unaccounted(..) | Observation::StartPlans(..),
+            )
             | Self::Extended(_, Extension::FoundBy(_) | Extension::Disks(_))
             | Self::NoteStore {
                 finding: StoreFinding::Corrupt(_) | StoreFinding::RolledBack(_),

@@ -28,7 +28,8 @@ impl State {
     /// Whether a worker is ephemeral, and the work needs a host that stays known.
     pub fn is_too_ephemeral(&self, worker: WorkerId, work: &Work) -> bool {
         let is_local_vm = |item: &ItemId| self.machines.get(item).is_some_and(|row| row.spec.at.is_qemu());
-        let defines_vm = matches!(work, Work::RestoreMachine(job) if job.target.provider().is_none());
+        let defines_vm =
+            matches!(work, Work::RestoreMachine(job) if job.target.provider().is_none()) || work.rollback().is_some();
         self.is_ephemeral(worker) && (work.is_detached() || defines_vm || work.items().iter().any(is_local_vm))
     }
 

@@ -65,7 +65,12 @@ fn work(work: &Work) -> Option<Guarded> {
         Work::Backup(_) | Work::Together(_) | Work::Offered(_) | Work::Verify(_) | Work::Claim | Work::Catalogue => {
             None
         }
-        Work::Restore(_) | Work::RestoreMachine(_) | Work::StartMachine(_) | Work::Serve(_) | Work::Files(_) => None,
+        Work::Restore(_)
+        | Work::RestoreMachine(_)
+        | Work::Rollback(_)
+        | Work::StartMachine(_)
+        | Work::Serve(_)
+        | Work::Files(_) => None,
         Work::Sweep(_) | Work::Batch(_) | Work::Drill(_) | Work::Site(_) => None,
     }
 }

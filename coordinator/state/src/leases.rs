@@ -154,7 +154,10 @@ impl State {
     /// The pinned points from which a session may inherit data. The point that a backup copy reads is in another vault.
     #[doc(hidden)]
     pub fn parents_in(&self, session: SessionId, work: &Work) -> Vec<PointId> {
-        let origin = work.backup_copy().map(|copy| copy.point);
+        let origin = work
+            .backup_copy()
+            .map(|copy| copy.point)
+            .or(work.rollback().map(|job| job.restore.point));
         let pins = self.sessions.get(&session).into_iter().flat_map(|row| &row.pins);
         pins.copied().filter(|point| Some(*point) != origin).collect()
     }
@@ -347,12 +350,17 @@ impl State {
             started,
             outcome,
             placed,
-            whole_in: self.check_placed((vault, completion.session), &work, placed)?,
+            whole_in: match (&work, outcome) {
+                // The rollback has written new images, and no safety point.
+                (Work::Rollback(_), Outcome::Done { .. }) => Vec::new(),
+                _ => self.check_placed((vault, completion.session), &work, placed)?,
+            },
             inherited,
         };
         let ending = work.kind().complete(self, &done)?;
         if let Outcome::Measured(_, samples) = &completion.outcome
             && !is_copy
+            && work.rollback().is_none()
         {
             samples
                 .iter()
@@ -399,6 +407,23 @@ impl State {
         started: Time,
         point: &CommittedPoint,
     ) {
+        self.enter_committed(item, keep_until, started, point);
+        let now = self.clock.now;
+        self.items.change(&item, |item| {
+            item.last_success = Some(now);
+            item.failures = 0;
+            item.last_failure = None;
+        });
+    }
+
+    /// As [`Self::commit_point`], for a point that does not count as a backup of its item.
+    pub(super) fn enter_committed(
+        &mut self,
+        item: ItemId,
+        keep_until: Option<Time>,
+        started: Time,
+        point: &CommittedPoint,
+    ) {
         let now = self.clock.now;
         let row = Point {
             item,
@@ -419,11 +444,6 @@ impl State {
         }
         self.enter_point(point.point, row);
         self.note_lacking(&point.slots_missing);
-        self.items.change(&item, |item| {
-            item.last_success = Some(now);
-            item.failures = 0;
-            item.last_failure = None;
-        });
     }
 
     pub(super) fn add_stored(&mut self, vault: VaultId, counts: Counts) {

@@ -121,6 +121,8 @@ mod site_runs;
 mod sites;
 mod slots;
 mod specs;
+#[doc(hidden)]
+pub mod start_plans;
 mod storage_classes;
 mod store_membership;
 mod store_roles;
@@ -327,6 +329,7 @@ pub struct State {
     /// Rows of removed vaults, which wait for a takeover.
     former_points: Table<(VaultId, PointId), Tagged<former_protections::FormerPoint>>,
     former_vaults: Table<VaultId, Tagged<former_protections::FormerVault>>,
+    start_plans: Table<ItemId, Tagged<start_plans::StartPlan>>,
     disk_records: Table<ItemId, Tagged<tresor_vocabulary::disk_record::DiskRecord>>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
@@ -357,7 +360,7 @@ macro_rules! with_tables {
             (64, policy_copies) (65, copy_links) (66, origins) (67, pending_copies) (68, storage_classes)
             (69, exclusions) (70, rule_options) (71, channel_owners)
             (72, damage) (73, integrity) (74, unaccounted) (75, protocol_levels)
-            (76, former_points) (77, former_vaults) (78, disk_records))
+            (76, former_points) (77, former_vaults) (78, disk_records) (79, start_plans))
     };
 }
 

@@ -17,6 +17,7 @@ use super::locations::LocationChange;
 use super::{ITEMS_MAX, State};
 use crate::accounting::Unaccounted;
 use crate::protections::Carried;
+use crate::start_plans::StartPlan;
 use crate::tagged::Tagged;
 
 /// The first log version with observations, and with the owners of holds.
@@ -45,6 +46,7 @@ pub enum Observation {
     ProtocolLevel(WorkerId, u32),
     /// What the claim job of a vault has not found.
     Unaccounted(VaultId, Tagged<Unaccounted>),
+    StartPlans(VaultId, Vec<(ItemId, Tagged<StartPlan>)>),
 }
 
 /// A host as a worker reports it. An id that the worker does not know is empty.
@@ -126,6 +128,7 @@ impl State {
             Observation::Site(vault, observation) => return self.note_site(*vault, observation),
             Observation::ProtocolLevel(worker, level) => return self.note_protocol_level(*worker, *level),
             Observation::Unaccounted(vault, found) => return self.note_unaccounted(*vault, found),
+            Observation::StartPlans(vault, plans) => return self.note_start_plans(*vault, plans),
             Observation::WorkerHost(worker, host) => {
                 let mut row = self.checked_hosts(*worker, host)?;
                 row.host = Some(host.clone());

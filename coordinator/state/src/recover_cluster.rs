@@ -210,6 +210,7 @@ impl State {
         self.storage_classes.retain(|id, _| vaults.contains(id));
         self.sites.retain(|id, _| vaults.contains(id));
         self.site_evidence.retain(|id, _| vaults.contains(id));
+        self.start_plans.clear();
         self.vault_keys.retain(|id, _| vaults.contains(id));
         self.vault_keys.change_all(|keys| keys.is_listed = false);
         // ◆ The lost cluster may have taken its run further.

@@ -220,6 +220,7 @@ impl State {
             self.keep_former_protections(id);
             self.sites.remove(&id);
             self.site_evidence.remove(&id);
+            self.forget_start_plans();
             self.drop_cycle(id);
             self.vaults.change(&id, |vault| vault.state = VaultState::Removing);
             self.clock.vaults = self.clock.applied;

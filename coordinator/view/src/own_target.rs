@@ -1,6 +1,7 @@
 //! The restore targets that belong to a point's own item. Pure.
 
 use jiff::tz::TimeZone;
+use tresor_coordinator_leader::inventory::PowerState;
 use tresor_coordinator_leader::placement::{machine_of, unreached};
 use tresor_coordinator_leader::presence::Presence;
 use tresor_coordinator_state::State;
@@ -8,7 +9,7 @@ use tresor_coordinator_state::access::Scope;
 use tresor_coordinator_state::command::{Failure, ItemSpec};
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
-use tresor_vocabulary::ids::{ItemId, JobId};
+use tresor_vocabulary::ids::{ItemId, JobId, PointId, WorkerId};
 use tresor_vocabulary::provider::machine_id;
 use tresor_vocabulary::targets::{IMAGES, plain_name};
 
@@ -97,14 +98,31 @@ pub fn displaced_machine(state: &State, job: JobId) -> Option<Failure> {
     })
 }
 
-/// The item of a VM names no files. So a restore over it replaces the VM's definition, and writes the disks into its own directory.
+/// Whether a worker may write a point into the disks that its VM has there.
+///
+/// ◆ Hosts may share these disks, and a block device has no lock across hosts. So no other host may run the VM, or be the last one that did.
+#[doc(hidden)]
+pub fn may_roll_back(state: &State, presence: &Presence, point: PointId, worker: WorkerId) -> bool {
+    let Some(item) = state.points().get(&point).map(|point| point.item) else {
+        return false;
+    };
+    let item = state.source_of(item).unwrap_or(item);
+    let mut sightings = machine_of(state, item)
+        .into_iter()
+        .flat_map(|machine| presence.machines().reports_of(machine));
+    state.has_damage_tables()
+        && worker_on(state, &own_machine_at(state, presence, item)) == Some(convert::worker_name(state, worker))
+        && sightings.all(|(other, seen)| other == worker || seen.doing == PowerState::Off)
+}
+
+/// The item of a VM names no files. So a restore over it that is no rollback replaces the VM's definition, and writes the disks into its own directory.
 fn replace_own_vm(name: &str, request: &mut v1::StartRestoreRequest) {
     request.machine = Some(v1::MachineTarget {
         name: name.to_owned(),
         same_identity: true,
         ..Default::default()
     });
-    (request.overwrite, request.in_place) = (true, false);
+    (request.overwrite, request.in_place, request.allow_backing) = (true, false, false);
 }
 
 /// A host refuses a name that it has. So a tenant's new VM begins with the name of its item, or the tenant could probe for foreign VMs.
@@ -135,6 +153,7 @@ fn check_tenant(state: &State, item: ItemId, request: &v1::StartRestoreRequest) 
         () if wanted.is_some() && !request.host.is_empty() => "name a provider's host",
         () if networks.any(|(old, new)| old != new) => "connect a VM to another network",
         () if request.decrypt => "decrypt disks",
+        () if request.allow_backing => "allow backing files",
         () => return Ok(()),
     };
     Err(RequestError::denied(format!("a limited role may not {what}")))
@@ -212,6 +231,8 @@ fn disk(
         });
     }
     (request.disk, request.path, request.format) = (disk.name.clone(), disk.path.clone(), disk.format.clone());
+    // The item's backups follow the same backing files.
+    request.allow_backing |= item.allow_backing && request.in_place && state.has_damage_tables();
     Ok(())
 }
 

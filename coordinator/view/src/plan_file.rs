@@ -14,6 +14,7 @@ use tresor_coordinator_state::State;
 use tresor_coordinator_state::drills::CHECKS_MAX;
 use tresor_coordinator_state::site::{Group, Network, Plan, PlanStep, StepKind};
 use tresor_proto::drill::Check;
+use tresor_proto::stored_texts::{StoragePlace, with_portgroup};
 use tresor_vocabulary::exclusion::DiskPattern;
 use tresor_vocabulary::ids::{VaultId, is_name};
 
@@ -52,7 +53,10 @@ struct File {
     #[serde(default)]
     network: Vec<BySite<toml::Value>>,
     #[serde(default)]
-    storage: Vec<BySite<String>>,
+    storage: Vec<BySite<toml::Value>>,
+    /// The leader reads this from the text.
+    #[serde(default, rename = "disks_as_files")]
+    _disks_as_files: Vec<String>,
     step: Vec<Spanned<FileStep>>,
 }
 
@@ -76,6 +80,16 @@ struct FileNetwork {
     bridge: Option<String>,
     network: Option<String>,
     vlan: Option<u16>,
+    portgroup: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(
+    deny_unknown_fields,
+    expecting = "a directory, or a table such as { pool = \"vg0\" }"
+)]
+struct FilePool {
+    pool: String,
 }
 
 #[derive(Deserialize)]
@@ -141,7 +155,12 @@ fn pair<'t, T>(table: &'t BySite<T>, sites: &[String; 2], more: &str) -> Parsed<
 }
 
 fn network(value: &Spanned<toml::Value>) -> Parsed<Network> {
-    let FileNetwork { bridge, network, vlan } = value
+    let FileNetwork {
+        bridge,
+        network,
+        vlan,
+        portgroup,
+    } = value
         .get_ref()
         .clone()
         .try_into()
@@ -156,11 +175,31 @@ fn network(value: &Spanned<toml::Value>) -> Parsed<Network> {
         .xor(network)
         .filter(|name| !name.is_empty())
         .ok_or_else(|| at(value)("name either a bridge or a network"))?;
+    need(
+        !name.contains('/'),
+        value,
+        "the name of a bridge or a network has no slash",
+    )?;
+    need(
+        portgroup.as_ref().is_none_or(|group| !is_bridge && !group.is_empty()),
+        value,
+        "portgroup names a port group of a network",
+    )?;
     Ok(Network {
         is_bridge,
-        name,
+        name: portgroup.map_or_else(|| name.clone(), |group| with_portgroup(&name, &group)),
         vlan: vlan.unwrap_or(0),
     })
+}
+
+fn storage(value: &Spanned<toml::Value>) -> Parsed<String> {
+    if let Some(path) = value.get_ref().as_str() {
+        return fields::path("storage", path).map_err(at(value));
+    }
+    let parsed = value.get_ref().clone().try_into();
+    let FilePool { pool } = parsed.map_err(|error: toml::de::Error| at(value)(error.message()))?;
+    let is_name = !pool.is_empty() && !pool.contains(|c: char| c == '/' || c.is_control());
+    need(is_name, value, "pool names a storage pool of libvirt").map(|()| StoragePlace::Pool(&pool).text())
 }
 
 fn step(spanned: &Spanned<FileStep>, sites: &[String; 2]) -> Parsed<PlanStep> {
@@ -308,8 +347,7 @@ impl File {
             }
         }
         for table in &self.storage {
-            let [one, other] =
-                pair(table, &plan.sites, "")?.map(|path| fields::path("storage", path.get_ref()).map_err(at(path)));
+            let [one, other] = pair(table, &plan.sites, "")?.map(storage);
             let pair = [one?, other?];
             need(
                 plan.storage

@@ -12,8 +12,9 @@ use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_worker_disk::qemu::Secret;
 use tresor_worker_host::blocking::blocking;
-use tresor_worker_hypervisor::live::attached::{FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES};
-use tresor_worker_hypervisor::live::definition::{RestoredVmSpec, renew};
+use tresor_worker_hypervisor::live::attached::{FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES, state_files};
+use tresor_worker_hypervisor::live::definition::RestoredVmSpec;
+use tresor_worker_hypervisor::live::devices::{self, Destination, Sources};
 use tresor_worker_hypervisor::live::encryption::{NewSecrets, was_decrypted};
 use tresor_worker_hypervisor::live::excluded::{self, ExcludedDisk};
 use tresor_worker_hypervisor::live::instant_restore::definition::stand;
@@ -22,7 +23,6 @@ use tresor_worker_hypervisor::live::secrets::VmSecrets;
 use tresor_worker_hypervisor::live::xml::Element;
 use tresor_worker_hypervisor::live::{LiveError, define};
 use tresor_worker_nbd::server::Exported as _;
-use tresor_worker_pipeline::backup::attachments;
 use tresor_worker_pipeline::error::WorkerError;
 
 use crate::definition::{self, DefaultVm, Firmware};
@@ -103,16 +103,7 @@ impl VmPlan {
                 )
             }
         };
-        let mut files = Vec::new();
-        for name in [VARIABLES, FIRMWARE, TPM_FILE]
-            .into_iter()
-            .chain(TPMS.map(|(version, _)| version))
-        {
-            let file = attachments::read(reader, point, name)
-                .await
-                .map_err(DrillError::of_point)?;
-            files.extend(file.map(|file| (name, file)));
-        }
+        let files = state_files(reader, point).await.map_err(DrillError::of_point)?;
         Ok(Self {
             domain: definition::with_variables(domain),
             disks: targets.into_iter().zip(disks).collect(),
@@ -164,7 +155,8 @@ impl VmPlan {
             tpm_file: self.files.iter().any(|(name, _)| *name == TPM_FILE).then_some(&tpm),
             exists: |_| true,
         };
-        let mut domain = definition::isolate(&renew(&self.domain, &spec).0, ports);
+        let plan = devices::plan(&self.domain, &Destination::Isolated, &spec, &Sources::new());
+        let mut domain = definition::isolate(&plan.definition, ports);
         stand(&mut domain, &socket.to_string_lossy(), &targets);
         domain
     }

@@ -279,6 +279,12 @@ pub fn lease_vault(message: v1::LeaseVault) -> Result<LeaseVault, String> {
 fn work_of(message: WorkMessage) -> Result<Work, String> {
     Ok(match message {
         WorkMessage::Backup(work) | WorkMessage::Machines(work) => Work::Backup(backup_work(work)?),
+        // The released struct of a restore has no room for these options.
+        WorkMessage::Restore(work) | WorkMessage::RestoreMachine(work)
+            if work.allow_backing || work.rollback.is_some() =>
+        {
+            Work::Plain(WorkMessage::Restore(work))
+        }
         WorkMessage::Restore(work) | WorkMessage::RestoreMachine(work) => Work::Restore(restore_work(work)?),
         WorkMessage::StartMachine(work) => Work::Start(restore_work(work)?),
         WorkMessage::Serve(work) => Work::Serve(detached::serve_work(work)?),

@@ -65,21 +65,29 @@ pub struct RbdDisks<'a> {
     pub point: PointId,
 }
 
-#[async_trait]
-impl NetworkDisks for RbdDisks<'_> {
-    async fn open(&self, disk: &Element) -> Result<Option<LiveJob>, LiveError> {
+impl RbdDisks<'_> {
+    /// The image of a `<disk>` as a provider's machine.
+    fn machine(&self, disk: &Element) -> Option<String> {
         let source = disk
             .child("source")
-            .filter(|source| source.attribute("protocol") == Some("rbd") && source.child("snapshot").is_none());
-        let machine = source.and_then(|source| {
-            let mut providers = config::all(&self.host.providers).into_iter();
-            let provider = providers.find_map(|(name, config)| config.ok()?.libvirt?.serves(source).then_some(name))?;
-            Some(format!(
-                "{provider}:{}",
-                source.attribute("name").filter(|name| !name.contains(','))?
-            ))
-        });
-        let Some(machine) = machine else { return Ok(None) };
+            .filter(|source| source.attribute("protocol") == Some("rbd") && source.child("snapshot").is_none())?;
+        let mut providers = config::all(&self.host.providers).into_iter();
+        let provider = providers.find_map(|(name, config)| config.ok()?.libvirt?.serves(source).then_some(name))?;
+        let image = source.attribute("name").filter(|name| !name.contains(','))?;
+        Some(format!("{provider}:{image}"))
+    }
+}
+
+#[async_trait]
+impl NetworkDisks for RbdDisks<'_> {
+    fn serves(&self, disk: &Element) -> bool {
+        self.machine(disk).is_some()
+    }
+
+    async fn open(&self, disk: &Element) -> Result<Option<LiveJob>, LiveError> {
+        let Some(machine) = self.machine(disk) else {
+            return Ok(None);
+        };
         backup::begin(
             self.host,
             BackupSpec {

@@ -12,14 +12,19 @@ use tresor_proto::site::{SiteOperation, SiteTask};
 use tresor_proto::v1;
 use tresor_storage::vault::VaultReader;
 use tresor_worker_disk::qemu::PrivateFolder;
-use tresor_worker_hypervisor::live::hypervisor::VmRunState;
+use tresor_worker_hypervisor::live::hypervisor::{PauseReason, VmRunState};
 use tresor_worker_hypervisor::live::{addresses, attached, hooks};
 use tresor_worker_pipeline::backup::attachments;
 
+use crate::fence::is_partial;
 use crate::{Result, SiteError, SiteHost, Vm, at, fail, notes};
 
 /// Linux starts no program with a variable of 128 KiB.
 const VARIABLE_MAX: usize = 100_000;
+const ERROR_POLLS: usize = 12;
+const ERROR_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const PAUSED_BY_ERROR: &str =
+    "an I/O error has paused the VM; check its store and its free space, and run `virsh resume`";
 
 async fn hook(
     folder: &Path,
@@ -118,12 +123,37 @@ impl SiteHost<'_> {
         }
         let mut locked = self.lock(vm.item).await?;
         let lacks = locked.notes.start.as_ref().and_then(|start| start.lacks.clone());
+        let devices = locked.notes.start.as_ref().and_then(|start| start.devices.clone());
         Ok(v1::SiteMachineReport {
             old_addresses: known.old_addresses,
             addresses: known.addresses,
             lacks: lacks.map(|lines| v1::SiteFindings { lines }),
+            start_plan: devices.map(|devices| v1::SiteStartPlan {
+                devices,
+                ..Default::default()
+            }),
             ..self.report_copy(vm, &mut locked)?
         })
+    }
+
+    /// Fails if an I/O error has paused the VM. A guest that still reads from the store gets a moment to meet one.
+    pub(crate) async fn check_errors(&self, vm: &Vm) -> Result<v1::SiteMachineReport> {
+        let start = notes::read(self.worker, vm.item)?.start.unwrap_or_default();
+        let mut images = Vec::new();
+        if start.replica.is_none() && self.is_defined(vm).await? {
+            let domain = vm.domain(&self.config.hypervisor.domain(vm.uuid).await?)?;
+            images.extend(domain.disks.into_iter().filter_map(|disk| disk.image));
+        }
+        for _ in 0..ERROR_POLLS {
+            if self.config.hypervisor.state(vm.uuid).await? == VmRunState::Paused(PauseReason::IoError) {
+                return fail(PAUSED_BY_ERROR);
+            }
+            if !images.iter().any(|image| is_partial(Path::new(image))) {
+                break;
+            }
+            sleep(ERROR_POLL_INTERVAL).await;
+        }
+        Ok(vm.report())
     }
 
     /// Fails once for each start that libvirt has refused.
@@ -143,8 +173,10 @@ impl SiteHost<'_> {
         let is_ours = notes::read(self.worker, vm.item)?
             .start
             .is_some_and(|start| start.term == self.work.term && !start.is_paused);
-        if !is_ours || self.config.hypervisor.state(vm.uuid).await? != VmRunState::Running {
-            return fail("the VM does not run");
+        match self.config.hypervisor.state(vm.uuid).await? {
+            VmRunState::Running if is_ours => {}
+            VmRunState::Paused(PauseReason::IoError) => return fail(PAUSED_BY_ERROR),
+            _ => return fail("the VM does not run"),
         }
         let agent = match checks.is_empty() {
             true => None,

@@ -14,9 +14,10 @@ use tresor_vocabulary::lineage::Lineage;
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_disk::source::{self, BackingState, DiskFormat};
 use tresor_worker_hypervisor::live::attached::{DEFINITION, RUNNING, STAMPS, TPMS, VmAttachments};
+use tresor_worker_hypervisor::live::devices;
 use tresor_worker_hypervisor::live::domain::{Domain, DomainDisk};
 use tresor_worker_hypervisor::live::hypervisor::VmAction;
-use tresor_worker_hypervisor::live::offline_backup::open_disk;
+use tresor_worker_hypervisor::live::offline_backup::open_disk_or_rbd;
 use tresor_worker_hypervisor::live::plan::left_out;
 use tresor_worker_hypervisor::live::secrets::{SECRETS, VmSecrets};
 use tresor_worker_hypervisor::live::xml::Element;
@@ -36,7 +37,7 @@ fn saved(folder: &Path, name: &str) -> Result<Element> {
     let path = folder.join(name);
     let mut definition = Element::parse(&std::fs::read_to_string(&path).map_err(at(&path))?)?;
     tresor_worker_hypervisor::live::instant_restore::definition::remove_points(&mut definition);
-    crate::devices::streaming::restore_policies(&mut definition);
+    devices::streaming::restore_policies(&mut definition);
     Ok(definition)
 }
 
@@ -61,7 +62,32 @@ pub(crate) fn disks(domain: &Domain) -> Vec<&DomainDisk> {
     domain.disks.iter().filter(|disk| left_out(disk).is_none()).collect()
 }
 
+/// As [`disks`], each with its element of the definition.
+pub(crate) fn disks_with_elements<'d>(
+    definition: &'d Element,
+    domain: &'d Domain,
+) -> Vec<(&'d Element, &'d DomainDisk)> {
+    let all = devices::of_kind(definition, "disk").zip(&domain.disks);
+    all.filter(|(_, disk)| left_out(disk).is_none()).collect()
+}
+
 impl SiteHost<'_> {
+    /// ◆ Old disks become the replica only while they equal a released point. All others may have the only copy of the last writes.
+    /// A stamp cannot prove that for a volume, so the first update also compares it in full.
+    async fn is_intact(&self, vm: &Vm, released: &Replica) -> bool {
+        for image in released.images.values() {
+            let is_unchanged = match self.volume_of(vm, image).await {
+                Ok(Some(volume)) => !volume.was_written_since(image.stamp.as_deref()),
+                Ok(None) => image.is_unchanged(),
+                Err(_) => false,
+            };
+            if !is_unchanged && holds(Rule::OldDisks) {
+                return false;
+            }
+        }
+        !released.images.is_empty()
+    }
+
     /// Saves all that libvirt would delete, and then undefines the VM.
     pub(crate) async fn undefine(&self, vm: &Vm, locked: &mut Locked, term: u64) -> Result<()> {
         if !self.is_defined(vm).await? {
@@ -187,23 +213,15 @@ impl SiteHost<'_> {
             return Ok(vm.report());
         }
         self.end_copy(vm, &mut locked, self.work.term.saturating_sub(1)).await?;
-        // ◆ Old disks become the replica only while they equal a released point. All others may have the only copy of the last writes.
-        let is_intact = |replica: &Replica| {
-            !replica.images.is_empty() && (replica.images.values().all(Image::is_unchanged) || !holds(Rule::OldDisks))
-        };
-        if let Some(copy) = locked
-            .notes
-            .copies
-            .last_entry()
-            .filter(|copy| self.work.standby && copy.get().released.as_ref().is_some_and(is_intact))
+        let newest = locked.notes.copies.last_key_value().filter(|_| self.work.standby);
+        if let Some((&term, mut released)) = newest.and_then(|(term, copy)| Some((term, copy.released.clone()?)))
+            && self.is_intact(vm, &released).await
         {
-            let (term, copy) = copy.remove_entry();
-            let report = copy
-                .released
-                .as_ref()
-                .map(|replica| replica.report(vm))
-                .unwrap_or_default();
-            locked.notes.replica = copy.released;
+            let volumes = released.images.values_mut().filter(|image| image.volume.is_some());
+            volumes.for_each(|image| image.stamp = None);
+            let report = released.report(vm);
+            locked.notes.copies.remove(&term);
+            locked.notes.replica = Some(released);
             return locked.save().map(|()| SiteMachineReport {
                 old_term: Some(term),
                 ..report
@@ -243,20 +261,15 @@ impl SiteHost<'_> {
             return changed();
         }
         self.undefine(vm, &mut locked, term).await?;
-        let (point, domain) = (
-            vm.manifest(reader).await?,
-            vm.domain(&saved(&locked.folder.join(term.to_string()), RUNNING)?)?,
-        );
+        let definition = saved(&locked.folder.join(term.to_string()), RUNNING)?;
+        let (point, domain) = (vm.manifest(reader).await?, vm.domain(&definition)?);
         let stamps =
             String::from_utf8_lossy(&attachments::read(reader, &point, STAMPS).await?.unwrap_or_default()).into_owned();
-        let (mut released, mut are_plain) = (
-            Replica {
-                point: vm.point,
-                ..Replica::default()
-            },
-            true,
-        );
-        for disk in disks(&domain) {
+        let mut released = Replica {
+            point: vm.point,
+            ..Replica::default()
+        };
+        for (element, disk) in disks_with_elements(&definition, &domain) {
             let Some(root) = point
                 .disks
                 .iter()
@@ -265,9 +278,10 @@ impl SiteHost<'_> {
             else {
                 return changed();
             };
-            let opened = open_disk(&self.config, vm.uuid, disk).await?;
+            let opened = open_disk_or_rbd(&self.config, vm.uuid, (element, disk)).await?;
             let format = opened.source.description().format;
-            let image = Image::new(opened.path, format, root.size);
+            let mut image = Image::new(opened.path, format, root.size);
+            let is_known = self.note_source(vm, &mut image, &devices::source_of(element)).await?;
             let is_untouched = stamps.lines().any(|line| Some(line) == opened.stamp.as_deref());
             if !is_untouched
                 && holds(Rule::Release)
@@ -275,15 +289,26 @@ impl SiteHost<'_> {
             {
                 return changed();
             }
-            are_plain &= !disk.is_encrypted
+            let is_plain = !disk.is_encrypted
                 && matches!(format, DiskFormat::Raw | DiskFormat::Qcow2)
-                && source::examine(&image.path, format, false, true)?.files.len() == 1;
-            released.images.insert(disk.target.clone(), image);
+                && (element.attribute("type") == Some("network")
+                    || source::examine(&image.path, format, false, true)?.files.len() == 1);
+            if is_known && is_plain {
+                released.images.insert(disk.target.clone(), image);
+            } else {
+                let path = image.path.display();
+                released.leftovers.push(format!(
+                    "its old disk {path} cannot be a replica, so it stays as it was at the release"
+                ));
+            }
         }
         if self.is_defined(vm).await? {
             return changed();
         }
-        released.images.retain(|_, _| are_plain);
+        // Old disks that stay together can start again. Only a volume is worth more than that, because no new image replaces it.
+        if !released.leftovers.is_empty() && released.images.values().all(|image| image.volume.is_none()) {
+            released.images.clear();
+        }
         let copy = locked.notes.copies.entry(term).or_default();
         copy.released = Some(released);
         let report = SiteMachineReport {
@@ -370,11 +395,12 @@ impl SiteHost<'_> {
             return fail("this host has no old disks of the VM");
         };
         check_complete(&copy)?;
-        let (domain, mut opened, mut files) = (vm.domain(&saved(&folder, RUNNING)?)?, Vec::new(), Vec::new());
-        for disk in disks(&domain) {
+        let definition = saved(&folder, RUNNING)?;
+        let (domain, mut opened, mut files) = (vm.domain(&definition)?, Vec::new(), Vec::new());
+        for (element, disk) in disks_with_elements(&definition, &domain) {
             opened.push(BackupDisk {
                 name: disk.target.clone(),
-                source: open_disk(&self.config, vm.uuid, disk).await?.source,
+                source: open_disk_or_rbd(&self.config, vm.uuid, (element, disk)).await?.source,
                 changes: Changes::Unknown,
                 follows: None,
                 sector_size: disk.sector_size,

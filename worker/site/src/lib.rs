@@ -6,16 +6,17 @@
 
 mod autostart;
 mod checks;
-mod devices;
 mod error;
 mod fence;
 mod inspect;
 mod mapping;
 mod notes;
 mod promote;
+mod rehearsed;
 mod replica;
 mod snapshots;
 mod sources;
+mod volumes;
 mod withdraw;
 
 use std::path::Path;
@@ -126,6 +127,7 @@ impl SiteHost<'_> {
                     (SiteOperation::Discard { delete_images }, _) => self.discard(vm, *delete_images).await,
                     (SiteOperation::Withdraw, _) => self.withdraw(vm).await,
                     (SiteOperation::Evict, _) => self.evict(vm).await,
+                    (SiteOperation::CheckErrors, _) => self.check_errors(vm).await,
                     (SiteOperation::Retire, Some(reader)) => self.retire(vm, reader).await,
                     (SiteOperation::Check { checks }, Some(reader)) => self.check(vm, reader, Some(checks)).await,
                     (SiteOperation::ReadAddresses, Some(reader)) => self.check(vm, reader, None).await,
@@ -144,34 +146,19 @@ impl SiteHost<'_> {
         }
     }
 
+    /// Ends the rehearsals on this host, before a real start.
+    pub async fn cancel_rehearsals(&self) {
+        live::rehearsal::Rehearsals::of(&self.config, self.worker)
+            .cancel()
+            .await;
+    }
+
     /// ◆ The host may have lost power since the run began, and the other site may have taken the VMs back meanwhile.
     fn check_confirmed(&self) -> Result<()> {
         if self.work.unconfirmed {
             return fail(UNCONFIRMED);
         }
         Ok(())
-    }
-
-    /// The definition with which a point would start on this host.
-    async fn adapt(
-        &self,
-        reader: &VaultReader,
-        point: &Manifest,
-        definition: live::xml::Element,
-    ) -> Result<devices::Adapted> {
-        let arrival = devices::Arrival {
-            work: self.work,
-            term: point.lineage.term,
-            disks: point.disks.iter().map(|disk| disk.name.as_str()).collect(),
-            networks: match definition.at("devices/interface") {
-                Some(_) => self.config.hypervisor.networks().await,
-                None => Vec::new(),
-            },
-            excluded: live::excluded::read(reader, point).await?,
-            is_former_host: notes::has_had_copy(self.worker, point.item),
-            exists: |path| Path::new(path).exists(),
-        };
-        Ok(devices::adapt(definition, &arrival))
     }
 
     async fn is_defined(&self, vm: &Vm) -> Result<bool> {

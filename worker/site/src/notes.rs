@@ -9,9 +9,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tresor_proto::v1::DevicePlan;
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_disk::source::DiskFormat;
+use tresor_worker_hypervisor::live::domain;
+use tresor_worker_hypervisor::live::xml::Element;
 use tresor_worker_pipeline::files;
 
 use crate::{Result, SiteHost, at, fail};
@@ -48,6 +51,9 @@ pub(crate) struct Replica {
     pub(crate) id: u64,
     pub(crate) point: Option<(PointId, [u8; 32])>,
     pub(crate) images: BTreeMap<String, Image>,
+    /// One sentence for each released image that is no part of the replica, and that Tresor leaves alone.
+    #[serde(default)]
+    pub(crate) leftovers: Vec<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -61,6 +67,18 @@ pub(crate) struct Image {
     pub(crate) has_layer: bool,
     /// The file with its passphrase.
     pub(crate) secret: Option<PathBuf>,
+    /// A `<disk>` with its type and source, unless a definition names it as a plain file.
+    pub(crate) source: Option<String>,
+    pub(crate) volume: Option<VolumeNote>,
+}
+
+/// An image that is a block device or an RBD image.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct VolumeNote {
+    pub(crate) id: String,
+    pub(crate) layer: PathBuf,
+    /// Its pool and name, if this replica has created it. Otherwise it is a released disk of the VM.
+    pub(crate) created: Option<(String, String)>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -81,6 +99,8 @@ pub(crate) struct Start {
     pub(crate) refusal: Option<String>,
     /// The devices that the VM was defined without.
     pub(crate) lacks: Option<Vec<String>>,
+    /// The devices that were mapped or dropped.
+    pub(crate) devices: Option<Vec<DevicePlan>>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -123,7 +143,7 @@ pub(crate) fn stamp(path: &Path) -> Option<String> {
 
 /// As [`stamp`], but a new owner does not change it. libvirt changes the owner also in a start that fails.
 pub(crate) fn content_stamp(path: &Path) -> Option<String> {
-    let file = path.metadata().ok()?;
+    let file = path.metadata().ok().filter(|file| file.is_file())?;
     Some(format!(
         "{}:{}:{}.{}",
         file.ino(),
@@ -154,6 +174,8 @@ impl Image {
             size,
             has_layer: false,
             secret: None,
+            source: None,
+            volume: None,
         }
     }
 
@@ -173,7 +195,23 @@ impl Image {
         }
     }
 
+    pub(crate) fn source(&self) -> Option<Element> {
+        Element::parse(self.source.as_ref()?).ok()
+    }
+
+    /// The name by which a definition has it.
+    pub(crate) fn name(&self) -> String {
+        let named = self
+            .source()
+            .filter(|_| self.volume.is_some())
+            .and_then(|disk| domain::image(&disk));
+        named.unwrap_or_else(|| self.path.display().to_string())
+    }
+
     pub(crate) fn layer(&self) -> PathBuf {
+        if let Some(volume) = &self.volume {
+            return volume.layer.clone();
+        }
         let mut name = self.path.clone().into_os_string();
         name.push(".tresor-layer");
         name.into()

@@ -2,17 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use tresor_proto::site::{SiteOperation, SiteTask};
+use tresor_proto::v1::DevicePlan;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::durable;
 use tresor_vocabulary::ids::{ItemId, PointId};
+use tresor_vocabulary::values::DeviceFate;
 use tresor_worker_disk::qemu;
 use tresor_worker_disk::source::{BackingState, look_below};
 use tresor_worker_hypervisor::live::define::VmRestore;
+use tresor_worker_hypervisor::live::devices::{Arrival, Destination, Plan, streaming};
 use tresor_worker_hypervisor::live::domain::Domain;
 use tresor_worker_hypervisor::live::hypervisor::{VmAction, VmRunState};
 use tresor_worker_hypervisor::live::{self, define};
@@ -21,18 +23,33 @@ use tresor_worker_lease::port::machine::MachineTarget;
 use tresor_worker_pipeline::files;
 use tresor_worker_pipeline::path_guard::{self, Write};
 
-use crate::devices::{Adapted, streaming};
-use crate::notes::{self, Locked, Start};
+use crate::mapping::Layout;
+use crate::notes::{self, Image, Locked, Replica, Start};
 use crate::{Result, SiteHost, Vm, at, fail, replica};
 
 pub struct Promotion<'a> {
     host: SiteHost<'a>,
     vm: &'a Vm,
-    point: Manifest,
-    domain: Domain,
-    adapted: Adapted,
-    /// This attempt has defined the VM, so nobody else has run it.
-    is_fresh: AtomicBool,
+    pub(crate) point: Manifest,
+    pub(crate) domain: Domain,
+    pub(crate) layout: Layout,
+    pub(crate) arrival: Arrival,
+    /// How the VM's stored definition differed from the one that it ran with.
+    differences: Vec<String>,
+    /// Set once this attempt defines the VM. Nobody else has run it then.
+    planned: OnceLock<Plan>,
+}
+
+/// The image of each disk and its format.
+type Images = BTreeMap<String, (PathBuf, &'static str)>;
+
+/// The devices of a plan that are mapped or dropped.
+pub(crate) fn changed_devices(plan: &Plan) -> Vec<DevicePlan> {
+    let changed = plan
+        .devices
+        .iter()
+        .filter(|device| device.fate() != Some(DeviceFate::Same));
+    changed.cloned().collect()
 }
 
 /// The definition with which a failover started a VM here, if its bitmaps start at this point.
@@ -53,6 +70,77 @@ impl SiteHost<'_> {
 }
 
 impl<'a> Promotion<'a> {
+    /// Learns what a start needs to know, and changes nothing. A rehearsal begins with this, too.
+    pub(crate) async fn read(host: &SiteHost<'a>, vm: &'a Vm, reader: &VaultReader) -> Result<Self> {
+        let point = vm.manifest(reader).await?;
+        let (definition, domain, differences) = define::definition(reader, &point).await?;
+        if domain.machine != vm.uuid {
+            return fail(format!("the point is of another VM, {}", domain.machine));
+        }
+        if point.disks.is_empty() {
+            return fail("the point has no disk");
+        }
+        let layout = host.layout(reader, &point, Some(&domain)).await?;
+        let disks = Vec::from_iter(point.disks.iter().map(|disk| disk.name.clone()));
+        let arrival = Arrival {
+            volumes: disks
+                .iter()
+                .filter(|disk| layout.of(disk).was_volume)
+                .cloned()
+                .collect(),
+            disks,
+            networks: match definition.at("devices/interface") {
+                Some(_) => host.config.hypervisor.networks().await,
+                None => Vec::new(),
+            },
+            excluded: live::excluded::read(reader, &point).await?,
+            is_former_host: notes::has_had_copy(host.worker, point.item),
+            ..Arrival::of(host.work, point.lineage.term)
+        };
+        Ok(Self {
+            host: host.clone(),
+            vm,
+            point,
+            domain,
+            layout,
+            arrival,
+            differences,
+            planned: OnceLock::new(),
+        })
+    }
+
+    pub(crate) fn target(&self) -> MachineTarget {
+        MachineTarget {
+            name: self.domain.name.clone(),
+            same_identity: true,
+            networks: BTreeMap::new(),
+            start: false,
+        }
+    }
+
+    /// Gives a restore the destination of this site. `image` has the image of each disk that is no part of the replica.
+    pub(crate) fn plan(
+        &self,
+        restore: &mut VmRestore,
+        replica: Option<&Replica>,
+        image: impl Fn(&str) -> PathBuf,
+    ) -> (Plan, Images) {
+        let (mut images, mut sources) = (Images::new(), BTreeMap::new());
+        for name in &self.arrival.disks {
+            let known = replica.and_then(|replica| replica.images.get(name));
+            let place = known.map_or_else(
+                || (image(name), "qcow2"),
+                |known| (known.path.clone(), known.format().qemu_name()),
+            );
+            images.insert(name.clone(), place);
+            sources.extend(known.and_then(Image::source).map(|source| (name.clone(), source)));
+        }
+        restore.set_destination(Destination::Site(self.arrival.clone()), sources);
+        let mut plan = restore.plan(images.clone());
+        plan.findings.lacks.extend(self.differences.clone());
+        (plan, images)
+    }
+
     /// Starts the VM from its replica, or returns the instant recovery that must start it. `streams`: an earlier attempt has begun that.
     pub async fn begin(
         host: &SiteHost<'a>,
@@ -60,30 +148,8 @@ impl<'a> Promotion<'a> {
         reader: &Arc<VaultReader>,
         streams: bool,
     ) -> Result<Option<(Self, RestoreWork)>> {
-        let point = vm.manifest(reader).await?;
-        let (definition, domain, differences) = define::definition(reader, &point).await?;
-        if domain.machine != vm.uuid {
-            return fail(format!("the point is of another VM, {}", domain.machine));
-        }
-        let target = MachineTarget {
-            name: domain.name.clone(),
-            same_identity: true,
-            networks: BTreeMap::new(),
-            start: false,
-        };
-        let mut adapted = host.adapt(reader, &point, definition).await?;
-        adapted.lacks.extend(differences);
-        let this = Self {
-            adapted,
-            host: host.clone(),
-            vm,
-            point,
-            domain,
-            is_fresh: AtomicBool::new(false),
-        };
-        let Some(first) = this.point.disks.first() else {
-            return fail("the point has no disk");
-        };
+        let this = Self::read(host, vm, reader).await?;
+        let (first, target) = (&this.point.disks[0], this.target());
         let start =
             || notes::read(host.worker, vm.item).map(|notes| notes.start.filter(|start| start.is_of(host.work.term)));
         if start()?.is_none() && !streams {
@@ -96,7 +162,7 @@ impl<'a> Promotion<'a> {
                 if start.has_run {
                     return fail("the VM has run here, and libvirt no longer has it");
                 }
-                let image = host.new_image(vm, &this.domain, &first.name, replica.id);
+                let image = this.layout.new_image(vm, &first.name, replica.id);
                 let mut restore = VmRestore::new(
                     host.config.clone(),
                     reader,
@@ -106,20 +172,13 @@ impl<'a> Promotion<'a> {
                     true,
                 )
                 .await?;
-                this.set_definition(&mut restore);
                 for (disk, image) in &replica.images {
+                    // ◆ The host may have restarted since the promotion, and given the name of a volume to another one.
+                    host.volume_of(vm, image).await?;
                     restore.set_secret(disk, image.secret()?);
                 }
-                restore
-                    .define(
-                        replica
-                            .images
-                            .iter()
-                            .map(|(disk, image)| (disk.clone(), (image.path.clone(), image.format().qemu_name())))
-                            .collect(),
-                        None,
-                    )
-                    .await?;
+                let images = this.set_definition(&mut restore, Some(&replica));
+                restore.define(images, None).await?;
             }
             if host.powers_on() {
                 this.start().await?;
@@ -167,6 +226,12 @@ impl<'a> Promotion<'a> {
         if !host.is_off(vm).await? {
             return fail("a copy of the VM already runs on this host; shut it down, or skip the step to keep it");
         }
+        // ◆ Its manager would define the VM again, on its old disks.
+        if host.is_defined(vm).await?
+            && let Some(manager) = live::manager::name(&host.config.hypervisor.domain(vm.uuid).await?)
+        {
+            return fail(format!("{manager} manages a VM with this UUID on this host"));
+        }
         host.undefine(vm, &mut locked, host.work.term.saturating_sub(1)).await?;
         let mut replica = None;
         if !host.powers_on() {
@@ -200,7 +265,7 @@ impl<'a> Promotion<'a> {
     }
 
     pub fn image(&self, disk: &str) -> PathBuf {
-        self.host.new_image(self.vm, &self.domain, disk, self.host.work.nonce)
+        self.layout.new_image(self.vm, disk, self.host.work.nonce)
     }
 
     /// Completes the images of a VM that was fenced while it streamed, so that they can be saved. Returns whether it changed one.
@@ -233,15 +298,17 @@ impl<'a> Promotion<'a> {
 
     /// Gives an instant recovery the definition for this site.
     pub fn adapt(&self, restore: &mut VmRestore) {
-        self.set_definition(restore);
-        let targets = Vec::from_iter(self.point.disks.iter().map(|disk| disk.name.as_str()));
-        streaming::save_policies(restore.source_mut(), &targets);
+        self.set_definition(restore, None);
     }
 
-    fn set_definition(&self, restore: &mut VmRestore) {
-        restore.source_mut().clone_from(&self.adapted.definition);
-        restore.keep(self.adapted.kept.clone());
-        self.is_fresh.store(true, Ordering::Relaxed);
+    fn set_definition(&self, restore: &mut VmRestore, replica: Option<&Replica>) -> Images {
+        let (plan, images) = self.plan(restore, replica, |disk| self.image(disk));
+        self.planned.get_or_init(|| plan);
+        images
+    }
+
+    fn is_fresh(&self) -> bool {
+        self.planned.get().is_some()
     }
 
     /// Gives the stored definition its own error policies back. If that fails, the next move does it.
@@ -272,8 +339,7 @@ impl<'a> Promotion<'a> {
         let locked = self.host.lock(self.vm.item).await?;
         if locked.notes.withdrawn.contains(&self.host.work.nonce) {
             // The withdrawal may have come just before this attempt defined the VM.
-            let is_late = self.is_fresh.load(Ordering::Relaxed)
-                && locked.notes.start.as_ref().is_some_and(|start| start.is_withdrawn);
+            let is_late = self.is_fresh() && locked.notes.start.as_ref().is_some_and(|start| start.is_withdrawn);
             if is_late && self.host.is_defined(self.vm).await? && self.host.is_off(self.vm).await? {
                 self.host
                     .config
@@ -288,9 +354,10 @@ impl<'a> Promotion<'a> {
 
     /// Notes what a VM lacks that this attempt has defined, and that its images have no writes yet.
     async fn note_defined(&self, locked: &mut Locked) -> Result<()> {
-        if !self.is_fresh.load(Ordering::Relaxed) || locked.notes.start.as_ref().is_some_and(|start| start.has_run) {
+        let has_run = locked.notes.start.as_ref().is_some_and(|start| start.has_run);
+        let Some(plan) = self.planned.get().filter(|_| !has_run) else {
             return Ok(());
-        }
+        };
         let snapshots = self.host.restore_snapshots(self.vm, locked).await?;
         let start = locked.notes.start.get_or_insert_default();
         let images: Vec<PathBuf> = match &start.replica {
@@ -303,7 +370,9 @@ impl<'a> Promotion<'a> {
                 .map(|path| (path.clone(), notes::content_stamp(path)))
                 .collect(),
         );
-        start.lacks = Some([self.adapted.lacks.clone(), snapshots].concat());
+        // An unplanned failover starts a VM in spite of these problems, so its result must have them.
+        start.lacks = Some([&plan.findings.lacks[..], &plan.findings.problems, &snapshots].concat());
+        start.devices = Some(changed_devices(plan));
         locked.save()
     }
 
@@ -317,7 +386,7 @@ impl<'a> Promotion<'a> {
             self.note_defined(&mut locked).await?;
             self.host.check_confirmed()?;
             let start = locked.notes.start.get_or_insert_default();
-            let is_first = self.is_fresh.load(Ordering::Relaxed) && !start.has_run;
+            let is_first = self.is_fresh() && !start.has_run;
             (start.has_run, start.is_paused, start.refusal) = (true, true, None);
             locked.save()?;
             if let Err(error) = hypervisor.manage(vm.uuid, VmAction::StartPaused).await {

@@ -17,29 +17,30 @@ use tresor_storage::manifest::{Manifest, ManifestDisk};
 use tresor_storage::recipe::{Root, Tree, diff};
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::durable;
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::random_bytes;
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_disk::qemu::{self, Access, Node, QemuExport};
-use tresor_worker_disk::sink::{self, SinkSpec};
+use tresor_worker_disk::sink::{self, DiskSink, SinkSpec};
 use tresor_worker_disk::source::{self, DiskFormat, DiskSource, SourceSpec};
 use tresor_worker_host::blocking::blocking;
 use tresor_worker_host::extent::{self, Extent};
-use tresor_worker_hypervisor::live::domain::Domain;
+use tresor_worker_hypervisor::live::volumes::{self, Volume};
 use tresor_worker_hypervisor::live::{define, encryption, secrets};
 use tresor_worker_pipeline::path_guard::{self, Write};
 use tresor_worker_pipeline::point_disk::{Piece, PointDisk};
+use tresor_worker_pipeline::restore::CLUSTER;
 use tresor_worker_pipeline::{files, restore};
 
+use crate::mapping::Target;
 use crate::notes::{Image, Locked, Replica, stamp};
 use crate::{Result, SiteError, SiteHost, Vm, at, fail, mapping};
-
-const CLUSTER: u64 = 64 << 10;
 
 fn tree(reader: &Arc<VaultReader>, root: Root) -> Tree {
     Tree::new(root, reader.vault().ids.clone(), Arc::clone(reader) as _)
 }
 
-/// Reads a whole disk, and returns the clusters in which it differs from a point. Fingerprints spare most reads from the store.
+/// Reads a whole disk, and returns the clusters in which it differs from a point.
 pub(crate) async fn compare(disk: &dyn DiskSource, reader: &Arc<VaultReader>, root: Root) -> Result<Vec<Extent>> {
     if disk.size() != root.size {
         return fail(format!(
@@ -49,42 +50,28 @@ pub(crate) async fn compare(disk: &dyn DiskSource, reader: &Arc<VaultReader>, ro
             root.size
         ));
     }
-    let (tree, point, prints) = (
-        tree(reader, root),
-        PointDisk::new(Arc::clone(reader), root),
-        reader.vault().fingerprinter()?,
-    );
-    let mut differing = Vec::new();
-    for segment in 0..root.segments() {
-        let all = Extent::between(segment * SEGMENT, root.size.min((segment + 1) * SEGMENT));
-        let leaf = tree.child(0, segment).await?;
-        if leaf.is_none() && disk.allocated(all).await?.is_empty() {
-            continue;
-        }
-        let here = disk.read(all.offset, source::buffer(all.length as usize)).await?;
-        if leaf
-            .and_then(|leaf| leaf.print)
-            .is_some_and(|print| prints.matches(print, &here))
-        {
-            continue;
-        }
-        let mut there = Vec::with_capacity(here.len());
-        for piece in point.read(all.offset, all.length).await? {
-            match piece {
-                Piece::Data(bytes) => there.extend_from_slice(&bytes),
-                Piece::Hole(length) => there.resize(there.len() + length as usize, 0),
-            }
-        }
-        let clusters = (0..).zip(here.chunks(CLUSTER as usize).zip(there.chunks(CLUSTER as usize)));
-        differing.extend(
-            clusters
-                .filter(|(_, (here, there))| here != there)
-                .map(|(at, (here, _))| Extent::new(all.offset + at * CLUSTER, here.len() as u64)),
-        );
-    }
-    match disk.finish().await? {
-        source::ReadStability::Steady => Ok(extent::normalise(differing)),
-        source::ReadStability::Changed { why } => fail(why),
+    Ok(restore::changed_clusters(disk, reader, root, &[Extent::new(0, root.size)]).await?)
+}
+
+/// The clusters in which a disk differs from an earlier point's, if both recipes are readable.
+async fn changed_since(
+    before: Option<&Manifest>,
+    reader: &Arc<VaultReader>,
+    disk: &ManifestDisk,
+) -> Result<Option<(Root, Vec<Extent>)>> {
+    let Some(old) = before.and_then(|before| before.disks.iter().find(|old| old.name == disk.name)) else {
+        return Ok(None);
+    };
+    let ranges = diff(&tree(reader, old.root), &tree(reader, disk.root)).await?;
+    let ranges = Vec::from_iter(ranges.into_iter().map(|(offset, length)| Extent::new(offset, length)));
+    Ok(Some((old.root, extent::align(&ranges, CLUSTER, disk.root.size))))
+}
+
+/// `None` if a point is gone for good. A store that is only silent must not cost a full comparison, or a VM its way home.
+fn unless_gone<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == Kind::Retry => Err(error),
+        result => Ok(result.ok()),
     }
 }
 
@@ -98,12 +85,8 @@ pub(crate) async fn sync(path: PathBuf) -> Result<()> {
     .await
 }
 
-async fn write_layer(image: &Image, point: &PointDisk, changed: &[Extent]) -> Result<()> {
-    let secret = image.secret()?;
-    let (layer, base) = (
-        image.layer(),
-        Node::file(&image.path, image.format()).with_secret(secret.as_ref()),
-    );
+async fn open_layer(image: &Image, volume: Option<&Volume>) -> Result<QemuExport> {
+    let layer = image.layer();
     files::remove(&layer)?;
     File::options()
         .write(true)
@@ -111,6 +94,14 @@ async fn write_layer(image: &Image, point: &PointDisk, changed: &[Extent]) -> Re
         .mode(0o600)
         .open(&layer)
         .map_err(at(&layer))?;
+    if let Some(rbd) = volume.and_then(|volume| volume.rbd.as_ref()) {
+        return Ok(rbd.create_layer(&layer, image.size).await?);
+    }
+    let secret = image.secret()?;
+    let base = Node {
+        is_device: volume.is_some(),
+        ..Node::file(&image.path, image.format()).with_secret(secret.as_ref())
+    };
     qemu::create_layer(&layer, &base, image.size).await?;
     let target = if holds(Rule::Layer) {
         Node {
@@ -121,7 +112,11 @@ async fn write_layer(image: &Image, point: &PointDisk, changed: &[Extent]) -> Re
     } else {
         base
     };
-    let export = &QemuExport::open(&target, Access::Fill).await?;
+    Ok(QemuExport::open(&target, Access::Fill).await?)
+}
+
+async fn write_layer(image: &Image, volume: Option<&Volume>, point: &PointDisk, changed: &[Extent]) -> Result<()> {
+    let export = &open_layer(image, volume).await?;
     let parts: Vec<Extent> = changed
         .iter()
         .flat_map(|all| {
@@ -151,7 +146,7 @@ async fn write_layer(image: &Image, point: &PointDisk, changed: &[Extent]) -> Re
     export.client.flush().await?;
     export.close().await?;
     written?;
-    sync(layer).await
+    sync(image.layer()).await
 }
 
 async fn seed(path: PathBuf, secret: Option<PathBuf>, reader: &Arc<VaultReader>, disk: &ManifestDisk) -> Result<Image> {
@@ -165,6 +160,14 @@ async fn seed(path: PathBuf, secret: Option<PathBuf>, reader: &Arc<VaultReader>,
         ..SinkSpec::new(&path, disk.root.size)
     })
     .await?;
+    fill(sink, reader, disk).await?;
+    Ok(Image {
+        secret,
+        ..Image::new(path, DiskFormat::Qcow2, disk.root.size)
+    })
+}
+
+pub(crate) async fn fill(sink: Arc<dyn DiskSink>, reader: &Arc<VaultReader>, disk: &ManifestDisk) -> Result<()> {
     let request = restore::RestoreRequest {
         disk: disk.name.clone(),
         root: disk.root,
@@ -178,10 +181,7 @@ async fn seed(path: PathBuf, secret: Option<PathBuf>, reader: &Arc<VaultReader>,
         cancel: Default::default(),
     };
     Box::pin(restore::run(reader, request)).await?;
-    Ok(Image {
-        secret,
-        ..Image::new(path, DiskFormat::Qcow2, disk.root.size)
-    })
+    Ok(())
 }
 
 fn layered(locked: &mut Locked) -> Vec<&mut Image> {
@@ -193,39 +193,59 @@ fn layered(locked: &mut Locked) -> Vec<&mut Image> {
     images.filter(|image| image.has_layer).collect()
 }
 
-/// Merges the layers that the notes name. Each image is synced before the notes forget its layer.
-async fn merge(locked: &mut Locked) -> Result<()> {
-    let mut layers = Vec::new();
-    for image in layered(locked) {
-        let is_there = image.layer().exists() && image.path.exists();
-        if is_there {
-            qemu::merge_layer(&image.layer(), image.secret()?.as_ref()).await?;
-            sync(image.path.clone()).await?;
-        }
-        (image.has_layer, image.stamp) = (false, image.stamp.as_ref().and(stamp(&image.path)).filter(|_| is_there));
-        layers.push(image.layer());
+impl Image {
+    /// Whether it can go on as the replica of a disk. A file of ours gives way once a mapping names a pool.
+    pub(crate) fn fits(&self, disk: &ManifestDisk, target: &Target) -> bool {
+        let gives_way = target.pool.is_some() && mapping::is_ours(durable::folder_of(&self.path));
+        self.size == disk.root.size && (self.volume.is_some() || self.path.exists() && !gives_way)
     }
-    if !layers.is_empty() {
-        locked.save()?;
+
+    fn is_released_volume(&self) -> bool {
+        self.volume.as_ref().is_some_and(|volume| volume.created.is_none())
     }
-    Ok(layers.iter().try_for_each(|layer| files::remove(layer))?)
 }
 
 impl Replica {
     pub(crate) fn report(&self, vm: &Vm) -> v1::SiteMachineReport {
         v1::SiteMachineReport {
             replica: self.point.map(|(point, _)| point.0.to_vec().into()).unwrap_or_default(),
-            paths: self
-                .images
-                .values()
-                .map(|image| image.path.display().to_string())
-                .collect(),
+            paths: self.images.values().map(Image::name).collect(),
             ..vm.report()
         }
     }
 }
 
 impl SiteHost<'_> {
+    /// Merges the layers that the notes name. Each image is synced before the notes forget its layer.
+    async fn merge(&self, vm: &Vm, locked: &mut Locked) -> Result<()> {
+        let mut layers = Vec::new();
+        for image in layered(locked) {
+            let (layer, volume) = (image.layer(), self.volume_of(vm, image).await?);
+            let is_there = layer.exists() && (volume.is_some() || image.path.exists());
+            match volume.as_ref().and_then(|volume| volume.rbd.as_ref()) {
+                _ if !is_there => {}
+                Some(rbd) => {
+                    rbd.check_writable(image.size).await?;
+                    rbd.merge_layer(&layer).await?;
+                }
+                None => {
+                    qemu::merge_layer(&layer, image.secret()?.as_ref()).await?;
+                    sync(image.path.clone()).await?;
+                }
+            }
+            let now = self
+                .volume_of(vm, image)
+                .await?
+                .map_or_else(|| stamp(&image.path), |volume| volume.stamp);
+            (image.has_layer, image.stamp) = (false, image.stamp.as_ref().and(now).filter(|_| is_there));
+            layers.push(layer);
+        }
+        if !layers.is_empty() {
+            locked.save()?;
+        }
+        Ok(layers.iter().try_for_each(|layer| files::remove(layer))?)
+    }
+
     /// Updates the replicas one after another, or adopts existing images.
     pub async fn replicate(&self, vms: &[Vm], reader: &Arc<VaultReader>, report: &mut v1::SiteReport) -> Result<()> {
         let SiteOperation::Replicate { adopt } = self.work.operation(SiteTask::Replicate) else {
@@ -306,26 +326,11 @@ impl SiteHost<'_> {
     }
 
     /// ◆ libvirt must not know a replica. An image in any definition may be a VM's live disk.
-    async fn check_unused(&self, image: &Path) -> Result<()> {
-        let (hypervisor, Ok(image)) = (&self.config.hypervisor, image.canonicalize()) else {
-            return Ok(());
-        };
-        for machine in hypervisor.machines().await? {
-            let domain = Domain::of(&hypervisor.domain(machine).await?)?;
-            let names = Vec::from_iter(
-                domain
-                    .disks
-                    .iter()
-                    .flat_map(|disk| disk.image.iter().chain(&disk.below)),
-            );
-            for name in names {
-                let file = tresor_worker_hypervisor::live::bitmap_cleanup::resolve(hypervisor.as_ref(), name).await;
-                if file.is_ok_and(|file| file.canonicalize().is_ok_and(|file| file == image)) {
-                    return fail(format!("VM {} uses {}", domain.name, image.display()));
-                }
-            }
+    pub(crate) async fn check_unused(&self, image: &Path) -> Result<()> {
+        match volumes::user_of(self.config.hypervisor.as_ref(), &[image], None).await? {
+            Some((name, image)) => fail(format!("VM {name} uses {}", image.display())),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Brings the replica to a point, which may also be an earlier one.
@@ -362,7 +367,7 @@ impl SiteHost<'_> {
             self.check_unused(&image.path).await?;
             image.stamp = None;
         }
-        merge(locked).await?;
+        self.merge(vm, locked).await?;
         let old = locked.notes.replica.get_or_insert_default();
         if old.id == 0 {
             old.id = u64::from_le_bytes(random_bytes());
@@ -374,71 +379,110 @@ impl SiteHost<'_> {
         let before = Vm {
             point: old.point,
             ..vm.clone()
-        }
-        .manifest(reader)
-        .await
-        .ok();
+        };
+        let before = unless_gone(before.manifest(reader).await)?;
+        let domain = match point.attachments.is_empty() {
+            true => None,
+            false => Some(define::definition(reader, point).await?.1),
+        };
+        let layout = self.layout(reader, point, domain.as_ref()).await?;
         let mut new = Replica {
-            id: old.id,
             point: vm.point,
-            ..Replica::default()
+            images: Default::default(),
+            ..old.clone()
         };
         for disk in &point.disks {
-            let image = match old.images.get(&disk.name) {
-                Some(image) if image.size == disk.root.size && image.path.exists() => {
-                    let changed = self.difference(image, before.as_ref(), reader, disk).await?;
-                    if !changed.is_empty() {
-                        write_layer(image, &PointDisk::new(Arc::clone(reader), disk.root), &changed).await?;
-                    }
-                    Image {
-                        has_layer: !changed.is_empty(),
-                        stamp: stamp(&image.path),
-                        ..image.clone()
-                    }
-                }
-                other => {
-                    let domain = define::definition(reader, point).await?.1;
-                    let path = self.new_image(vm, &domain, &disk.name, old.id);
-                    let is_taken = other.is_some_and(|image| image.path == path && path.exists());
+            let (target, present) = (layout.of(&disk.name), old.images.get(&disk.name));
+            let mut image = None;
+            if let Some(present) = present.filter(|image| image.fits(disk, target)) {
+                image = self
+                    .follow(vm, (present, target), before.as_ref(), reader, disk)
+                    .await?;
+            }
+            let image = match (image, &target.pool) {
+                (Some(image), _) => image,
+                (None, Some(pool)) => self.seed_volume(vm, pool, old.id, reader, disk).await?,
+                (None, None) => {
+                    let path = layout.new_image(vm, &disk.name, old.id);
+                    let is_taken = present.is_some_and(|image| image.path == path && path.exists());
                     let path = if is_taken { path.with_extension("2.qcow2") } else { path };
-                    let secret = encryption::was_decrypted(point, &domain, &disk.name)
+                    let secret = domain
+                        .as_ref()
+                        .is_some_and(|domain| encryption::was_decrypted(point, domain, &disk.name))
                         .then(|| self.config.host.secrets.create_image_file(&path));
                     seed(path, secret.transpose()?, reader, disk).await?
                 }
             };
+            if let Some(left) = present.filter(|old| old.is_released_volume() && old.path != image.path) {
+                let why = if left.size == image.size {
+                    "may have newer data"
+                } else {
+                    "has another size"
+                };
+                new.leftovers
+                    .push(format!("its old disk {} {why}, so it stays as it is", left.name()));
+            }
             new.images.insert(disk.name.clone(), image);
         }
         locked.notes.replica = Some(new.clone());
         locked.save()?;
-        merge(locked).await?;
-        for image in old.images.values().filter(|image| {
-            image.is_unchanged()
-                && mapping::is_ours(durable::folder_of(&image.path))
-                && new.images.values().all(|kept| kept.path != image.path)
-        }) {
-            files::remove(&image.path)?;
+        self.merge(vm, locked).await?;
+        for image in old
+            .images
+            .values()
+            .filter(|image| new.images.values().all(|kept| kept.path != image.path))
+        {
+            if image.is_unchanged() && mapping::is_ours(durable::folder_of(&image.path)) {
+                files::remove(&image.path)?;
+            }
+            self.delete_volume(vm, image).await?;
         }
         Ok(new)
     }
 
-    async fn difference(
+    /// Writes the layer that brings an image to a disk of a point. `None` if the image must stay as it is.
+    async fn follow(
         &self,
-        image: &Image,
+        vm: &Vm,
+        (image, target): (&Image, &Target),
         before: Option<&Manifest>,
         reader: &Arc<VaultReader>,
         disk: &ManifestDisk,
-    ) -> Result<Vec<Extent>> {
-        if let Some(before) = before
-            .filter(|_| image.is_unchanged())
-            .and_then(|before| before.disks.iter().find(|old| old.name == disk.name))
-            && let Ok(ranges) = diff(&tree(reader, before.root), &tree(reader, disk.root)).await
-        {
-            return Ok(extent::align(
-                &Vec::from_iter(ranges.into_iter().map(|(offset, length)| Extent::new(offset, length))),
-                CLUSTER,
-                image.size,
-            ));
+    ) -> Result<Option<Image>> {
+        let (volume, known) = (
+            self.volume_of(vm, image).await?,
+            unless_gone(changed_since(before, reader, disk).await)?.flatten(),
+        );
+        let changed = match (&volume, known) {
+            // ◆ Both sites see this volume, and the VM runs on it.
+            (Some(volume), _) if volume.id == target.original_id => {
+                return fail(format!("the other site uses {}, too", image.name()));
+            }
+            (Some(volume), known) => {
+                self.volume_difference((image, volume), reader, known, disk.root)
+                    .await?
+            }
+            (None, Some((_, changed))) if image.is_unchanged() => Some(changed),
+            (None, _) => Some(self.compare_file(image, reader, disk).await?),
+        };
+        let Some(changed) = changed else { return Ok(None) };
+        if !changed.is_empty() {
+            write_layer(
+                image,
+                volume.as_ref(),
+                &PointDisk::new(Arc::clone(reader), disk.root),
+                &changed,
+            )
+            .await?;
         }
+        Ok(Some(Image {
+            has_layer: !changed.is_empty(),
+            stamp: volume.map_or_else(|| stamp(&image.path), |volume| volume.stamp),
+            ..image.clone()
+        }))
+    }
+
+    async fn compare_file(&self, image: &Image, reader: &Arc<VaultReader>, disk: &ManifestDisk) -> Result<Vec<Extent>> {
         self.check_unused(&image.path).await?;
         tracing::info!(image = %image.path.display(), "comparing a whole replica");
         let source = source::open_encrypted(
@@ -455,7 +499,7 @@ impl SiteHost<'_> {
     /// Forgets a replica. ◆ An image that anybody else has changed is never deleted.
     pub(crate) async fn discard(&self, vm: &Vm, delete_images: bool) -> Result<v1::SiteMachineReport> {
         let mut locked = self.lock(vm.item).await?;
-        merge(&mut locked).await?;
+        self.merge(vm, &mut locked).await?;
         for image in locked.notes.replica.take().unwrap_or_default().images.into_values() {
             files::remove(&image.layer())?;
             if delete_images && image.is_unchanged() && self.check_unused(&image.path).await.is_ok() {
@@ -465,7 +509,7 @@ impl SiteHost<'_> {
                     .parent()
                     .filter(|folder| mapping::is_ours(folder))
                     .map(std::fs::remove_dir);
-            } else {
+            } else if !(delete_images && self.delete_volume(vm, &image).await?) {
                 tracing::info!(image = %image.path.display(), "the image of a former replica stays");
             }
         }

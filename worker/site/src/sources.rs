@@ -8,10 +8,12 @@ use tresor_vocabulary::causes::chain;
 use tresor_worker_hypervisor::live::domain::is_same_disk;
 use tresor_worker_hypervisor::live::hypervisor::VmRunState;
 use tresor_worker_hypervisor::live::manager;
-use tresor_worker_hypervisor::live::offline_backup::check_disk;
+use tresor_worker_hypervisor::live::offline_backup::{check_disk, is_plain_raw};
 use tresor_worker_hypervisor::live::secrets::VmSecrets;
+use tresor_worker_hypervisor::live::snapshot::NetworkDisks;
+use tresor_worker_hypervisor::live::volumes::Volume;
 
-use crate::fence::{SAVED_MEMORY, disks, is_partial};
+use crate::fence::{SAVED_MEMORY, disks, disks_with_elements, is_partial};
 use crate::{Result, SiteHost, Vm};
 
 /// A backup pauses a VM briefly. So a pause counts only if each of these polls sees it.
@@ -20,11 +22,11 @@ const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl SiteHost<'_> {
     #[doc(hidden)]
-    pub async fn inspect_sources(&self, vms: &[Vm], report: &mut v1::SiteReport) {
+    pub async fn inspect_sources(&self, vms: &[Vm], network: &dyn NetworkDisks, report: &mut v1::SiteReport) {
         let hypervisor = &self.config.hypervisor;
         let (saved, transients) = (hypervisor.saved().await, hypervisor.transients().await);
         for vm in vms {
-            let mut lines = match self.unreadable_disks(vm).await {
+            let mut lines = match self.unreadable_disks(vm, network).await {
                 Ok(lines) => lines,
                 // The leader learns from the next list of VMs where this one has gone.
                 Err(_) if matches!(self.is_defined(vm).await, Ok(false)) => continue,
@@ -77,9 +79,10 @@ impl SiteHost<'_> {
         true
     }
 
-    async fn unreadable_disks(&self, vm: &Vm) -> Result<Vec<String>> {
+    async fn unreadable_disks(&self, vm: &Vm, network: &dyn NetworkDisks) -> Result<Vec<String>> {
         let (config, mut found) = (&self.config, Vec::new());
-        let stored = vm.domain(&config.hypervisor.definition(vm.uuid).await?)?;
+        let definition = config.hypervisor.definition(vm.uuid).await?;
+        let stored = vm.domain(&definition)?;
         let running = vm.domain(&config.hypervisor.domain(vm.uuid).await?)?;
         // ◆ After the shutdown only the stored definition counts, so the last point would quietly lack this disk.
         for disk in disks(&running) {
@@ -90,7 +93,13 @@ impl SiteHost<'_> {
                 ));
             }
         }
-        for disk in disks(&stored) {
+        for (element, disk) in disks_with_elements(&definition, &stored) {
+            // A provider reads the last point from a snapshot. The release then compares the image with the VM's own key.
+            if is_plain_raw(disk) && network.serves(element) {
+                let image = Volume::of(config, vm.uuid, element, Path::new(&disk.target)).await;
+                found.extend(image.err().map(|error| chain(&error)));
+                continue;
+            }
             // A release first waits for the disks that still come from the store.
             let image = Path::new(disk.image.as_deref().unwrap_or_default());
             let streams = is_partial(image)

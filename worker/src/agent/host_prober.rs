@@ -11,15 +11,16 @@ use std::time::Duration;
 
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
-use tresor_vocabulary::ids::{ItemId, JobId, PointId};
+use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PointId};
 use tresor_worker_disk::source;
 use tresor_worker_host::blocking::blocking;
+use tresor_worker_hypervisor::live::define::VmRestore;
 use tresor_worker_hypervisor::live::encryption::Passphrase;
 use tresor_worker_hypervisor::live::excluded;
 use tresor_worker_hypervisor::live::secrets::SECRETS;
 use tresor_worker_hypervisor::live::{LiveConfig, LiveError, define, instant_restore, losses};
 use tresor_worker_pipeline::control::manifests::read_logged;
-use tresor_worker_pipeline::restore::{Existing, choose_disks, merge_gap, outlook, place_disks};
+use tresor_worker_pipeline::restore::{Existing, choose_disks, merge_gap, outlook, outlook_with, place_disks};
 
 use super::failure::Failure;
 use super::hints::failure_of;
@@ -28,7 +29,7 @@ use super::paths::source_spec;
 use super::port::{Coordinator, LeaseVault, Life, RestoreWork, WorkDisk};
 use super::vaults::Vaults;
 use super::wire;
-use super::work::{ProviderRestore, place_of, refuse_saved};
+use super::work::{ProviderRestore, access_of, images_of, place_of, refuse_saved, rollback};
 
 /// Timeout for probing disks. A disk may be on an unreachable server, and a user is waiting.
 const LOOK_MAX: Duration = Duration::from_secs(2);
@@ -130,9 +131,14 @@ impl HostProber {
         starts_now: bool,
     ) -> Result<v1::RestorePlan, Failure> {
         let malformed = |why: String| Failure::new(Kind::Invalid, why, "");
-        let work = wire::restore_work(restore).map_err(malformed)?;
+        let work = wire::restore_work(restore.clone()).map_err(malformed)?;
         let vault = wire::lease_vault(vault).map_err(malformed)?;
-        match tokio::time::timeout(PLAN_MAX, Box::pin(self.plan(&work, &vault, starts_now))).await {
+        match tokio::time::timeout(
+            PLAN_MAX,
+            Box::pin(self.plan_or_rollback((&work, &restore), &vault, starts_now)),
+        )
+        .await
+        {
             Ok(planned) => planned.map_err(|error| failure_of(&error, (&vault.name, &vault.url), None)),
             Err(_) => Err(Failure::new(
                 Kind::Retry,
@@ -142,9 +148,58 @@ impl HostProber {
         }
     }
 
+    async fn plan_or_rollback(
+        &self,
+        (work, message): (&RestoreWork, &v1::RestoreWork),
+        vault: &LeaseVault,
+        starts_now: bool,
+    ) -> Result<v1::RestorePlan, JobError> {
+        let Some(asked) = &message.rollback else {
+            return Box::pin(self.plan((work, message.allow_backing), vault, starts_now)).await;
+        };
+        let opened = self.vaults.open_for(JobId(0), vault).await?;
+        let point = read_logged(&opened.vault, work.item, work.point, &work.manifest).await?;
+        let reader = opened.reader(None);
+        let rollback = match rollback::prepare(self.machines.as_ref(), (&reader, &point), work, asked).await {
+            Ok(Ok(rollback)) => rollback,
+            other => {
+                let work = rollback::to_new_images(work, "JOB");
+                let mut plan = Box::pin(self.plan((&work, false), vault, false)).await?;
+                match other {
+                    Ok(obstacle) => drop(
+                        plan.warnings
+                            .splice(0..0, obstacle.err().map(|obstacle| obstacle.warning())),
+                    ),
+                    Err(error) => {
+                        // The job checks this first, so this reason replaces any other.
+                        plan.refused.clear();
+                        refuse(&mut plan, &error, vault);
+                    }
+                }
+                return Ok(plan);
+            }
+        };
+        let disks = (&rollback.placed[..], &rollback.access[..]);
+        let plan = outlook_with(
+            &reader,
+            &point,
+            disks,
+            Path::new("/"),
+            Existing::InPlace,
+            merge_gap(&opened.url),
+        );
+        Ok(v1::RestorePlan {
+            devices: rollback.devices(),
+            rolls_back: true,
+            // Nothing is lost, although the disks are overwritten.
+            warnings: rollback.warnings.clone(),
+            ..Box::pin(plan).await?
+        })
+    }
+
     async fn plan(
         &self,
-        work: &RestoreWork,
+        (work, allow_backing): (&RestoreWork, bool),
         vault: &LeaseVault,
         starts_now: bool,
     ) -> Result<v1::RestorePlan, JobError> {
@@ -210,7 +265,16 @@ impl HostProber {
                 .apply(&reader, &manifest, &mut placed, existing),
         )
         .await;
-        let mut plan = outlook(&reader, &manifest, &placed, &to, existing, merge_gap(&opened.url)).await?;
+        let disks = (&placed[..], &access_of(&placed, allow_backing)[..]);
+        let mut plan = Box::pin(outlook_with(
+            &reader,
+            &manifest,
+            disks,
+            &to,
+            existing,
+            merge_gap(&opened.url),
+        ))
+        .await?;
         let taken = placed.iter().find(|placed| placed.exists);
         let taken = taken.map(|placed| LiveError::HasDisks(placed.target.path.clone()));
         let in_the_way = instant_restore::place(&to, format, work.point).err().or(taken);
@@ -236,12 +300,17 @@ impl HostProber {
             let looked = async {
                 let config = config.ok_or(LiveError::Off)?.libvirt()?;
                 let replaces = existing != Existing::Refuse;
-                Ok::<_, JobError>(
-                    define::look_keeping(&config, &reader, &manifest, machine, replaces, &spared.kept).await?,
-                )
+                let target = (machine, MachineId::random());
+                let mut restore = VmRestore::read(config, &reader, &manifest, target, &to, replaces).await?;
+                restore.check().await?;
+                restore.keep_disks(spared.kept);
+                Ok::<_, JobError>(restore.preview(images_of(&placed))?)
             };
-            match looked.await {
-                Ok(warnings) => plan.warnings.extend(warnings),
+            match Box::pin(looked).await {
+                Ok(looked) => {
+                    plan.warnings.extend(looked.notes);
+                    plan.devices = looked.devices;
+                }
                 Err(error) => refuse(&mut plan, &error, vault),
             }
         }

@@ -44,9 +44,13 @@ pub struct RestoreArgs {
     pub overwrite: bool,
 
     /// Change the existing disk, and write only the differences. Until it is complete, the disk stays as it was, or cannot
-    /// boot
+    /// boot. Without --to, a stopped VM is rolled back: it keeps its definition, and its disks first get a safety point
     #[arg(long)]
     pub in_place: bool,
+
+    /// With --in-place: the existing image may have backing files outside its directory. They are only read
+    #[arg(long, requires = "in_place")]
+    pub allow_backing: bool,
 
     /// Write disks that were encrypted on their host as plain text
     #[arg(long)]

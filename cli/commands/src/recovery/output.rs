@@ -2,6 +2,7 @@
 
 use tresor_proto::v1::{FailoverPreview, RecoveryPlan, RecoveryRun, RecoveryRunMachine};
 use tresor_vocabulary::human::{self, Table, plain};
+use tresor_vocabulary::values::DeviceFate;
 use tresor_vocabulary::values::{PlanRole, RunKind, RunState};
 
 fn span(ms: u64) -> String {
@@ -91,7 +92,13 @@ fn moved(machines: &[RecoveryRunMachine]) -> String {
     }
     let mut text = table.render();
     for vm in machines {
-        let remarks = vm.lacks.iter().chain(&vm.notes);
+        // The sentences about what it lacks have the dropped devices.
+        let mapped = vm
+            .devices
+            .iter()
+            .filter(|device| device.fate() == Some(DeviceFate::Mapped));
+        let mapped = Vec::from_iter(mapped.filter_map(crate::output::device_change));
+        let remarks = mapped.iter().chain(&vm.lacks).chain(&vm.notes);
         text.extend(remarks.map(|remark| format!("\n  {}: {}", plain(&vm.name), plain(remark))));
     }
     text

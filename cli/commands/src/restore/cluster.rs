@@ -8,7 +8,7 @@ use tresor_cli_base::args::RestoreArgs;
 use tresor_cli_base::cluster::{Cluster, ClusterError};
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
-use tresor_proto::v1::{DiskReport, Job, MachineTarget, RestorePlan, StartRestoreRequest};
+use tresor_proto::v1::{DevicePlan, DiskReport, Job, MachineTarget, RestorePlan, StartRestoreRequest};
 use tresor_vocabulary::counts::{Counts, Requests};
 use tresor_vocabulary::human;
 use tresor_vocabulary::targets::{IMAGES, folder_name};
@@ -41,6 +41,11 @@ struct RestoreOutput {
     bytes_logical: u64,
     requests: Requests,
     elapsed_ms: u64,
+    /// The restore has written into the VM's present disks.
+    rolled_back: bool,
+    /// The point with the VM as it was before its rollback.
+    safety_point: Option<String>,
+    devices: Vec<DevicePlan>,
 }
 
 pub(super) async fn run(app: &App, cluster: &Cluster, args: &RestoreArgs, point: &str) -> Result<Answer, CliError> {
@@ -158,6 +163,7 @@ async fn request(
 pub(super) fn common(args: &RestoreArgs) -> StartRestoreRequest {
     StartRestoreRequest {
         allow_damage: args.allow_damage,
+        allow_backing: args.allow_backing,
         format: args.format.map(DiskFormat::name).unwrap_or_default().to_owned(),
         overwrite: args.overwrite,
         in_place: args.in_place,
@@ -236,6 +242,16 @@ fn shown(job: Job, (host, path): (String, String), machine: Option<String>) -> R
         damage: Vec::new(),
     };
     RestoreOutput {
+        rolled_back: job
+            .report
+            .as_ref()
+            .map_or(!job.safety_point.is_empty(), |report| report.rolled_back),
+        safety_point: some(job.safety_point),
+        devices: job
+            .report
+            .as_ref()
+            .map(|report| report.devices.clone())
+            .unwrap_or_default(),
         point: job.point,
         item: some(job.item),
         vault: job.vault,
@@ -252,7 +268,39 @@ fn shown(job: Job, (host, path): (String, String), machine: Option<String>) -> R
     }
 }
 
+fn rollback_text(shown: &RestoreOutput) -> String {
+    let written = shown.disks.iter().flatten().map(|disk| disk.bytes_written).sum();
+    let mut text = human::plain(&format!(
+        "rolled {} on {} back to point {}: {} written into its disks, in {}",
+        shown.item.as_deref().unwrap_or_default(),
+        shown.host,
+        shown.point,
+        human::size(written),
+        human::elapsed(shown.elapsed_ms),
+    ));
+    if let Some(point) = &shown.safety_point {
+        text += &format!(
+            "\nfor 7 days, this undoes it: tresor restore {} --in-place",
+            human::plain(point)
+        );
+    }
+    text
+}
+
 fn text(shown: &RestoreOutput) -> String {
+    if shown.rolled_back {
+        return rollback_text(shown);
+    }
+    // A rollback that has written new images may have chosen another directory.
+    let first = shown
+        .disks
+        .iter()
+        .flatten()
+        .next()
+        .filter(|_| shown.path.ends_with('/'));
+    let folder = first
+        .and_then(|disk| disk.path.rsplit_once('/'))
+        .map(|(folder, _)| format!("{folder}/"));
     let machine = shown.machine.as_ref().map(|name| format!("; defined VM {name}"));
     // In an instant recovery the export server reads the data, so the job counts no bytes.
     let read = (shown.bytes_read > 0 || machine.is_none()).then(|| format!(", {} read", human::size(shown.bytes_read)));
@@ -261,7 +309,7 @@ fn text(shown: &RestoreOutput) -> String {
         shown.item.as_deref().unwrap_or("all"),
         shown.point,
         shown.host,
-        shown.path,
+        folder.as_ref().unwrap_or(&shown.path),
         human::size(shown.bytes_logical),
         read.unwrap_or_default(),
         human::elapsed(shown.elapsed_ms),

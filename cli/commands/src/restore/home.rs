@@ -27,6 +27,7 @@ use tresor_worker::live::encryption::Passphrase;
 use tresor_worker::live::{excluded, saved};
 use tresor_worker::progress::Progress;
 use tresor_worker::restore::{self, Damage, DisksRequest, Existing, PlacedDisk, RestoreOutcome, merge_gap};
+use tresor_worker::sink::DiskAccess;
 
 use super::{limits, plan};
 
@@ -111,7 +112,7 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
     ))
     .await?;
     if args.dry_run {
-        return preview(app, &vault, manifest, (&work, to), existing).await;
+        return preview(app, &vault, manifest, (&work, &access_of(args, &work), to), existing).await;
     }
     restore::refuse_wrong_names(&vault.reader, &work).await?;
     restore::refuse_wrong_targets(&work, existing)?;
@@ -142,6 +143,14 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
     let damaged = tell_damage(app, args, &shown);
     let answer = app.screen.answer(&shown, || text(&shown));
     Ok(answer.with_code_if(damaged, Code::Damage))
+}
+
+fn access_of(args: &RestoreArgs, work: &[PlacedDisk<'_>]) -> Vec<DiskAccess> {
+    let access = DiskAccess {
+        allow_backing: args.allow_backing,
+        ..DiskAccess::default()
+    };
+    vec![access; work.len()]
 }
 
 /// Takes excluded disks out of the restore. Without the node, only the point says which disks these are.
@@ -225,7 +234,8 @@ async fn restore_disks(
         progress,
         cancel,
     };
-    let restored = restore::run_disks(&vault.reader, &request, |disk, restored| {
+    let access = access_of(args, work);
+    let restored = restore::run_disks_with(&vault.reader, &request, &access, Vec::new(), |disk, restored| {
         restored.doing(|| format!("could not restore disk {disk} of {}", manifest.item_name))
     });
     let outcomes = Box::pin(restored).await?;
@@ -345,10 +355,17 @@ async fn preview(
     app: &App,
     vault: &OpenVault,
     manifest: &Manifest,
-    (work, to): (&[PlacedDisk<'_>], &Path),
+    (work, access, to): (&[PlacedDisk<'_>], &[DiskAccess], &Path),
     existing: Existing,
 ) -> Result<Answer, CliError> {
-    let planned = restore::outlook(&vault.reader, manifest, work, to, existing, merge_gap(&vault.url));
+    let planned = restore::outlook_with(
+        &vault.reader,
+        manifest,
+        (work, access),
+        to,
+        existing,
+        merge_gap(&vault.url),
+    );
     let mut planned = Box::pin(planned).await;
     if let Ok(plan) = &mut planned {
         if app.secrets.unwrapped_by(&vault.unlock).is_some() || work.iter().any(|disk| disk.secret.is_some()) {

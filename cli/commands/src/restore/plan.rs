@@ -3,11 +3,11 @@
 use serde::Serialize;
 use tresor_cli_base::app::App;
 use tresor_cli_base::screen::Answer;
-use tresor_proto::v1::{DiskPlan, RestorePlan};
+use tresor_proto::v1::{DevicePlan, DiskPlan, RestorePlan};
 use tresor_vocabulary::human;
 use tresor_vocabulary::values::RestoreWay;
 
-use crate::output::some;
+use crate::output::{device_change, some};
 
 #[derive(Serialize)]
 struct DiskPreview {
@@ -47,6 +47,9 @@ pub(super) struct PreviewOutput {
     warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_access: Option<String>,
+    /// The restore would write into the VM's present disks, after a safety point.
+    rolls_back: bool,
+    devices: Vec<DevicePlan>,
 }
 
 /// The point that a plan restores.
@@ -96,6 +99,8 @@ impl PreviewOutput {
             hint: some(plan.hint),
             warnings: plan.warnings,
             key_access: some(plan.key_access),
+            rolls_back: plan.rolls_back,
+            devices: plan.devices,
         }
     }
 
@@ -136,6 +141,19 @@ impl PreviewOutput {
                 writes.unwrap_or_default(),
             ));
         }
+        if self.rolls_back {
+            text.push_str(
+                "\nthe VM would keep its definition, and its disks would first get a safety point for 7 days",
+            );
+        }
+        let changed = Vec::from_iter(self.devices.iter().filter_map(device_change));
+        text.extend(changed.iter().map(|line| format!("\n{line}")));
+        if !self.devices.is_empty() {
+            text.push_str(&format!(
+                "\nunchanged: {}",
+                human::many(self.devices.len() - changed.len(), "device")
+            ));
+        }
         if let Some(seconds) = self.seconds {
             let took = human::elapsed(seconds * 1000);
             text.push_str(&match self.starts_now {
@@ -173,6 +191,8 @@ mod tests {
             item: String::from("web-03"),
             dry_run: true,
             key_access: None,
+            rolls_back: false,
+            devices: Vec::new(),
             disks: vec![DiskPreview {
                 name: String::from("vda"),
                 path: String::from("/t/vda.qcow2"),

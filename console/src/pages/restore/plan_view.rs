@@ -2,6 +2,7 @@
 
 use tresor_proto::v1;
 use tresor_vocabulary::human;
+use tresor_vocabulary::values::DeviceFate;
 
 use super::restore_form::{RestoreMode, command, is_machine};
 use crate::clock::Clock;
@@ -21,6 +22,8 @@ pub(in crate::pages) struct RestorePlanView {
     /// The existing data that the restore overwrites.
     pub(super) replaces: String,
     pub(super) loses: String,
+    /// The devices of the VM that are mapped or dropped.
+    pub(super) devices: Vec<String>,
     pub(super) takes: String,
     pub(super) then: String,
     pub(super) refused: String,
@@ -43,6 +46,8 @@ pub(super) struct PreviewInput<'r> {
 pub(super) fn joined(plans: Vec<v1::RestorePlan>) -> v1::RestorePlan {
     plans.into_iter().fold(v1::RestorePlan::default(), |mut all, plan| {
         all.disks.extend(plan.disks);
+        all.devices.extend(plan.devices);
+        all.rolls_back |= plan.rolls_back;
         all.seconds += plan.seconds;
         all.warnings.extend(plan.warnings);
         // A warning outranks `OK`.
@@ -72,6 +77,10 @@ pub(in crate::pages) fn refusal(trouble: PageError) -> Result<v1::RestorePlan, P
 pub(in crate::pages) fn about(seconds: u64) -> String {
     let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
     format!("about {}", human::age(seconds.max(60)))
+}
+
+fn device_change(plan: &v1::DevicePlan) -> Option<String> {
+    (plan.fate() != Some(DeviceFate::Same)).then(|| format!("{} is {}: {}", plan.device, plan.fate, plan.detail))
 }
 
 fn writes(of: PreviewInput<'_>, host: &str, disks: &[v1::DiskPlan]) -> String {
@@ -133,7 +142,17 @@ pub(super) fn sketch(of: PreviewInput<'_>, plan: Option<&v1::RestorePlan>, clock
         },
         writes: writes(of, host, disks),
         files: disks.iter().map(|disk| disk.path.clone()).collect(),
+        devices: plan
+            .iter()
+            .flat_map(|plan| &plan.devices)
+            .filter_map(device_change)
+            .collect(),
         replaces: match there.len() {
+            some if plan.is_some_and(|plan| plan.rolls_back) => format!(
+                "{}, {}. A safety point keeps their current contents for 7 days. The VM keeps its definition.",
+                many(some as u64, "disk"),
+                human::size(there_bytes)
+            ),
             0 if is_over => format!("The current contents of the disks of {}.", spec.name),
             0 => String::new(),
             some => format!(

@@ -146,6 +146,10 @@ impl RestoreForm {
         }
     }
 
+    fn keeps_definition(&self) -> bool {
+        self.networks.is_empty() && !self.decrypt && !matches!(self.start.as_str(), "end" | "now")
+    }
+
     /// Builds one request, or one per disk for an in-place restore. `host` is the target, and must be the item's own host when overwriting.
     pub(in crate::pages) fn requests(
         &self,
@@ -197,6 +201,11 @@ impl RestoreForm {
                 start_now: self.start == "now",
                 ..into_folder
             }],
+            // A rollback keeps the VM's definition, and leaves its start to a person.
+            RestoreMode::Over if is_machine(item) && self.keeps_definition() => vec![v1::StartRestoreRequest {
+                in_place: true,
+                ..common.clone()
+            }],
             RestoreMode::Over if is_machine(item) => vec![v1::StartRestoreRequest {
                 machine: Some(v1::MachineTarget {
                     name: spec.name.clone(),
@@ -235,7 +244,7 @@ impl RestoreForm {
 /// The equivalent command line. `point` is the argument that names the point.
 pub(in crate::pages) fn command(request: &v1::StartRestoreRequest, point: &str) -> String {
     let place = format!("{}:{}", request.host, request.path);
-    let mut command = format!("tresor restore {} --to {}", shell::word(point), shell::word(&place));
+    let mut command = format!("tresor restore {}", shell::word(point));
     let mut add = |option: &str, value: &str| {
         command.push_str(" --");
         command.push_str(option);
@@ -244,6 +253,9 @@ pub(in crate::pages) fn command(request: &v1::StartRestoreRequest, point: &str) 
             command.push_str(&shell::word(value));
         }
     };
+    if !request.path.is_empty() {
+        add("to", &place);
+    }
     if !request.disk.is_empty() {
         add("disk", &request.disk);
     }
@@ -343,6 +355,11 @@ mod tests {
                 &machine,
                 "what=disk&disk=vda&name=ignored",
                 vec!["tresor restore web --to 'kvm-7:/var/lib/libvirt/images/web 1/' --disk vda"],
+            ),
+            (
+                &machine,
+                "where=over&name=ignored",
+                vec!["tresor restore web --in-place"],
             ),
             (
                 &machine,

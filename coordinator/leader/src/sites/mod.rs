@@ -16,6 +16,7 @@ mod replication;
 mod reports;
 mod runs;
 mod steps;
+mod volumes;
 mod warnings;
 
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::rows::{VaultState, Worker};
 use tresor_coordinator_state::site::{Action, Plan, Run, Site, SiteChange, SiteEvidence, SiteTask, StepSlot};
 use tresor_coordinator_state::work::SiteJob;
+use tresor_proto::protocol_level;
 use tresor_proto::site::SiteOperation;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId, WorkerId};
 
@@ -230,6 +232,12 @@ impl<'s> SiteView<'s> {
             .workers()
             .get(&id)
             .filter(|worker| self.is_usable(id, worker))
+    }
+
+    /// Whether a host's worker rehearses starts, and skips the checks that nothing has changed for.
+    fn rehearses(self, host: &str) -> bool {
+        let level = self.state.worker_named(host).map(|id| self.state.protocol_level(id));
+        level.is_some_and(|level| level >= protocol_level::REHEARSALS)
     }
 
     fn workers(self) -> impl Iterator<Item = (WorkerId, &'s Worker)> {

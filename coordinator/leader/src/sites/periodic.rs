@@ -271,8 +271,18 @@ impl<'s> SiteView<'s> {
                 add(host, None, &[format!("hook:{name}")]);
             }
         }
+        let demoted = self.demoted_volumes(plan);
         let job = |(host, (machines, checks))| {
-            let (checks, pause) = (Vec::from_iter(checks), self.inspection_pause(host, &machines));
+            let longest = match () {
+                () if demoted.iter().any(|(at, _)| *at == host) => 6 * self.beat(),
+                // Such a worker rehearses only the VMs whose definition has changed.
+                () if self.rehearses(host) => 5 * MINUTE,
+                () => HOUR,
+            };
+            let (checks, pause) = (
+                Vec::from_iter(checks),
+                self.inspection_pause(host, &machines).min(longest),
+            );
             (self.job_for(SiteOperation::Inspect { checks }, host, machines), pause)
         };
         hosts.into_iter().map(job).collect()
@@ -311,8 +321,9 @@ impl<'s> SiteView<'s> {
         if !self.is_standby() || site.unfenced.iter().any(|host| self.worker(host).is_some()) {
             return jobs;
         }
+        let in_use = self.replicas_in_use();
         let behind = self.placement().into_iter().filter_map(|(item, host)| {
-            let point = self.state.newest_point(item)?;
+            let point = self.state.newest_point(item).filter(|_| !in_use.contains_key(&item))?;
             let is_wanted = match site
                 .replicas
                 .get(&item)

@@ -104,6 +104,10 @@ impl SiteView<'_> {
                 .notes
                 .push(String::from("its host has not checked its devices")),
         }
+        let plan = self.state.start_plan(item);
+        if let Some(plan) = plan.filter(|plan| plan.host == vm.host && !options.uses_old_disks) {
+            described.devices.clone_from(&plan.devices);
+        }
         let is_released = |point: PointId| {
             self.released_points(options)
                 .is_some_and(|all| all.get(&item) == Some(&point))

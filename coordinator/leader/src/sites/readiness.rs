@@ -206,6 +206,8 @@ impl SiteView<'_> {
             .filter(|step| matches!(step.kind, StepKind::Hook { .. }) && self.hook_host(Some(step)).is_none());
         problems.extend(hooks.map(|step| format!("no worker can {}", step.kind)));
         problems.extend(site.replica_problems.values().flatten().cloned());
+        problems.extend(self.replicas_in_use().into_values());
+        problems.extend(self.demoted_volumes(plan).into_iter().map(|(_, problem)| problem));
         problems.extend(self.failed_drill());
         problems.extend(self.failed_jobs(&[SiteTask::Read, SiteTask::Inspect, SiteTask::Replicate]));
         PlanCondition::new(PlanConditionKind::Start, checked, problems)

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tresor_coordinator_state::command::{DrillChecks, Work};
 use tresor_coordinator_state::rows::JobState;
-use tresor_coordinator_state::site::{Action, Group, PlanStep, Run, RunKind, SiteTask, StepEvent, StepKind};
+use tresor_coordinator_state::site::{Action, Group, PlanStep, Progress, Run, RunKind, SiteTask, StepEvent, StepKind};
 use tresor_coordinator_state::work::{BackupJob, DrillJob, SiteJob};
 use tresor_proto::site::SiteOperation;
 use tresor_vocabulary::ids::{ItemId, JobId};
@@ -36,7 +36,10 @@ impl SiteView<'_> {
         match action {
             Action::Choose => return self.choose_points_and_hosts(run),
             Action::Backup => return self.last_points(run),
-            Action::Plan(number) => return self.plan_step(run, number),
+            Action::Plan(number) => match self.plan_step(run, number)? {
+                StepEvent::Done => self.check_errors(run, number)?,
+                event => return Ok(event),
+            },
             Action::AwaitRelease => self.await_release(run)?,
             Action::FenceHook => self.run_fence_hook(run)?,
             Action::Claim => self.claim_vault(run)?,
@@ -195,6 +198,31 @@ impl SiteView<'_> {
             (StepKind::Manual(_), _) => {}
         }
         Ok(StepEvent::Done)
+    }
+
+    /// A run is not done while an I/O error has paused one of its VMs. So its last automatic step looks at all of them again.
+    fn check_errors(self, run: &Run, number: usize) -> Result<(), Pending> {
+        let steps = &run.plan.steps;
+        let last = steps.iter().rposition(|step| !matches!(step.kind, StepKind::Manual(_)));
+        if run.kind != RunKind::Failover || last != Some(number) {
+            return Ok(());
+        }
+        // A person or the plan may have accepted the failure of a step.
+        let counts = |step: usize| {
+            step == number
+                || run
+                    .steps
+                    .iter()
+                    .any(|known| (known.action, known.state) == (Action::Plan(step), Progress::Done))
+        };
+        let running = run.machines.iter().filter(|(_, vm)| !vm.stays_off && counts(vm.step));
+        let mut hosts = by_host(running.map(|(item, vm)| (vm.host.as_str(), *item, None)));
+        hosts.retain(|host, _| self.rehearses(host) && self.worker(host).is_some());
+        let job = |(host, machines)| {
+            let job = self.run_job(run, SiteOperation::CheckErrors, host, machines);
+            (format!("errors on {host}"), Work::Site(job))
+        };
+        self.finish(run, hosts.into_iter().map(job).collect())
     }
 
     /// Starts and checks the VMs of one step.

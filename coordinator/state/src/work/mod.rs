@@ -13,6 +13,7 @@ mod kind;
 mod locks;
 mod offer;
 mod restore;
+mod rollback;
 mod serve;
 mod site;
 mod store;
@@ -38,6 +39,8 @@ pub use kind::{Grant, JobKind, JobProfile, JobSubjectNames, LeaseError, Mode, No
 pub use locks::LocksJob;
 pub use offer::OfferJob;
 pub use restore::{InstantRestoreJob, MachineRestoreJob, MachineTarget, RestoreJob, RestoreTarget};
+#[doc(hidden)]
+pub use rollback::RollbackJob;
 pub use serve::ServeJob;
 pub use site::SiteJob;
 pub use store::StoreJob;
@@ -112,6 +115,7 @@ pub enum Work {
     Locks(LocksJob),
     Batch(BatchJob),
     BackupCopy(BackupCopyJob),
+    Rollback(RollbackJob),
 }
 
 impl Work {
@@ -137,6 +141,7 @@ impl Work {
             Self::Locks(job) => job,
             Self::Batch(job) => job,
             Self::BackupCopy(job) => job,
+            Self::Rollback(job) => job,
         }
     }
 
@@ -258,6 +263,15 @@ impl Work {
             | Self::StartMachine(InstantRestoreJob {
                 point, host, target, ..
             }) => Some((*point, host, target)),
+            Self::Rollback(RollbackJob { restore, .. }) => Some((restore.point, &restore.host, &restore.target)),
+            _ => None,
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn rollback(&self) -> Option<&RollbackJob> {
+        match self {
+            Self::Rollback(job) => Some(job),
             _ => None,
         }
     }

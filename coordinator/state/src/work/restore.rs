@@ -80,6 +80,15 @@ pub struct MachineRestoreJob {
     pub machine: MachineTarget,
 }
 
+impl MachineRestoreJob {
+    pub(super) fn message(&self, state: &State) -> Result<v1::RestoreWork, LeaseError> {
+        Ok(v1::RestoreWork {
+            machine: Some(self.machine.message()),
+            ..self.target.message(state, self.point)?
+        })
+    }
+}
+
 impl JobKind for MachineRestoreJob {
     fn profile(&self) -> JobProfile<'_> {
         JobProfile {
@@ -113,10 +122,7 @@ impl JobKind for MachineRestoreJob {
     }
 
     fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
-        Ok(Message::RestoreMachine(v1::RestoreWork {
-            machine: Some(self.machine.message()),
-            ..self.target.message(grant.state, self.point)?
-        }))
+        self.message(grant.state).map(Message::RestoreMachine)
     }
 
     fn complete(&self, _: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {

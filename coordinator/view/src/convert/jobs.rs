@@ -113,6 +113,7 @@ pub fn job(state: &State, id: JobId, job: &Job, progress: Option<&JobProgress>) 
         machine_name: match &job.spec.work {
             Work::RestoreMachine(MachineRestoreJob { machine, .. })
             | Work::StartMachine(InstantRestoreJob { machine, .. }) => machine.name.clone(),
+            Work::Rollback(job) => job.restore.machine.name.clone(),
             _ => String::new(),
         },
         cancel_requested: job.cancel_requested,
@@ -125,7 +126,13 @@ pub fn job(state: &State, id: JobId, job: &Job, progress: Option<&JobProgress>) 
             .and_then(|point| crate::intruder::suspect_point(state, point))
             .unwrap_or_default(),
         drill: drills::of_job(state, id, job),
-        safety_point: String::new(),
+        safety_point: job
+            .spec
+            .work
+            .rollback()
+            .and_then(|job| job.safety_point)
+            .map(|point| point.to_string())
+            .unwrap_or_default(),
     }
 }
 

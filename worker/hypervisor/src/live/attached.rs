@@ -5,10 +5,13 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use tresor_storage::manifest::Manifest;
+use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::human::MISSING_SECRET;
 use tresor_vocabulary::ids::MachineId;
 use tresor_worker_host::blocking::blocking;
+use tresor_worker_pipeline::backup::attachments;
 
 use super::MachineConfig;
 use super::domain::{Domain, TpmState};
@@ -29,6 +32,8 @@ pub const FIRMWARE: &str = "firmware";
 pub const TPMS: [(&str, &str); 2] = [("tpm2", "tpm2-00.permall"), ("tpm1.2", "tpm-00.permall")];
 /// The state of an emulated TPM that keeps it in one file.
 pub const TPM_FILE: &str = "tpm.state";
+/// The files with the state of the firmware and the TPM.
+pub(super) const STATE_FILES: [&str; 5] = [VARIABLES, FIRMWARE, TPM_FILE, TPMS[0].0, TPMS[1].0];
 /// The guest's IP addresses, if its agent answered.
 pub const ADDRESSES: &str = "addresses.txt";
 /// CBT information about an older bitmap, in points of stopped VMs.
@@ -92,6 +97,8 @@ impl VmAttachments {
         all.files.extend(excluded::attachment(
             &excluded::describe(config.hypervisor.as_ref(), domain).await,
         ));
+        all.files
+            .extend(Box::pin(super::volumes::attachment(config.hypervisor.as_ref(), domain)).await);
         if !left_out.is_empty() {
             let lines = left_out.iter().map(|(target, why)| format!("{target}: {why}\n"));
             all.add(LEFT_OUT, lines.collect::<String>());
@@ -127,6 +134,34 @@ impl VmAttachments {
         let lack = format!("the point does not have {what}: {why}");
         tracing::warn!("{lack}");
         self.lacks.push(lack);
+    }
+}
+
+/// The files of a point with the state of its VM's firmware and TPM, by their names there.
+#[doc(hidden)]
+pub async fn state_files(
+    reader: &VaultReader,
+    point: &Manifest,
+) -> tresor_storage::Result<Vec<(&'static str, Vec<u8>)>> {
+    let mut files = Vec::new();
+    for name in STATE_FILES {
+        files.extend(attachments::read(reader, point, name).await?.map(|file| (name, file)));
+    }
+    Ok(files)
+}
+
+/// Where libvirt keeps such a file of a VM. `None` if the VM has no use for it.
+pub(super) fn state_path(config: &MachineConfig, domain: &Domain, name: &str) -> Option<PathBuf> {
+    let in_folder = TPMS.iter().find(|(version, _)| *version == name);
+    match (name, in_folder, &domain.tpm) {
+        (VARIABLES, ..) => domain.variables.clone(),
+        (FIRMWARE, ..) => domain.firmware.clone(),
+        (TPM_FILE, _, Some(TpmState::File(file))) => Some(file.clone()),
+        (_, Some((version, file)), Some(TpmState::Usual)) => {
+            Some(config.host.tpm(domain.machine).join(version).join(file))
+        }
+        (_, Some((_, file)), Some(TpmState::Folder(folder))) => Some(folder.join(file)),
+        _ => None,
     }
 }
 

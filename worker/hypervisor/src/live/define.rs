@@ -11,6 +11,7 @@ use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::durable;
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
 use tresor_worker_disk::qemu::Secret;
 use tresor_worker_disk::sink::{self, SinkError};
@@ -20,15 +21,17 @@ use tresor_worker_pipeline::backup::attachments;
 use tresor_worker_pipeline::error::WorkerError;
 
 use super::attached::{DEFINITION, FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES};
-use super::definition::{RestoredVmSpec, as_it_ran, renew, renew_keeping, target};
-use super::domain::{Domain, DomainError};
+use super::definition::{RestoredVmSpec, as_it_ran, network};
+use super::devices::{self, Destination, Plan, SameVm, Sources, streaming};
+use super::domain::{Domain, DomainError, image};
 use super::encryption::NewSecrets;
 use super::excluded::{self, ExcludedDisk};
+use super::host_resources::Network;
 use super::hypervisor::{Hypervisor, HypervisorError, VmRunState};
 use super::instant_restore::InstantRestore;
 use super::manager::{self, Manager};
 use super::secrets::VmSecrets;
-use super::xml::{Element, Node};
+use super::xml::Element;
 use super::{LiveError, MachineConfig};
 
 /// A VM restore that has passed its checks, so its disks can be written.
@@ -38,9 +41,9 @@ pub struct VmRestore {
     machine: MachineId,
     /// The definition in the point.
     before: Element,
-    /// The parts of `before` that already suit this host.
-    kept: Vec<Element>,
-    /// Each of these becomes an empty disk, unless it is among `kept`.
+    destination: Destination,
+    sources: Sources,
+    /// Each of these becomes an empty disk, unless the destination has the original.
     excluded: Vec<ExcludedDisk>,
     folder: PathBuf,
     /// Files to write besides the disks.
@@ -50,6 +53,7 @@ pub struct VmRestore {
     tpm_file: Option<PathBuf>,
     /// The VM may replace the old one.
     replaces: bool,
+    has_old_vm: bool,
     /// Warnings for the operator.
     notes: Vec<String>,
     stored: VmSecrets,
@@ -101,68 +105,39 @@ pub async fn look(
     target: &MachineTarget,
     replaces: bool,
 ) -> Result<Vec<String>, WorkerError> {
-    look_keeping(config, reader, point, target, replaces, &[]).await
+    let target = (target, MachineId::random());
+    let mut restore = VmRestore::read(config.clone(), reader, point, target, Path::new(""), replaces).await?;
+    restore.check().await?;
+    // No warning depends on where the files go.
+    let disks = point
+        .disks
+        .iter()
+        .map(|disk| (disk.name.clone(), (PathBuf::new(), "qcow2")));
+    Ok(restore.preview(disks.collect())?.notes)
 }
 
-/// As [`look`], for a VM that keeps these excluded disks.
-#[doc(hidden)]
-pub async fn look_keeping(
-    config: &MachineConfig,
-    reader: &VaultReader,
-    point: &Manifest,
-    target: &MachineTarget,
-    replaces: bool,
-    kept: &[Element],
-) -> Result<Vec<String>, WorkerError> {
-    let (before, domain, mut notes) = definition(reader, point).await?;
-    let machine = identity(&domain, target, MachineId::random());
-    let room = check_room(config, machine, &target.name, replaces).await?;
-    notes.extend(room.warnings);
-    if room.has_old_vm {
-        notes.push(format!("VM {} gets the definition that the point has", target.name));
-    }
-    tpm_secret(
-        &VmSecrets::of(reader, point).await?.unwrap_or_default(),
-        &domain,
-        &mut notes,
-    )?;
-    let has = |name: &str| point.attachments.iter().any(|file| file.name == name);
-    if TPMS.iter().any(|(version, _)| has(version)) {
-        sink::check_writable(&config.host.tpm(machine)).map_err(LiveError::from)?;
-    }
-    let excluded = excluded::read(reader, point).await?;
-    notes.extend(
-        excluded
-            .iter()
-            .filter(|disk| !has_disk(kept, &disk.name))
-            .map(ExcludedDisk::empty_warning),
-    );
-    // No warning depends on where the files go.
-    let place = |name: &str| has(name).then_some(Path::new(""));
-    let wishes = RestoredVmSpec {
-        name: &target.name,
-        machine,
-        same_identity: target.same_identity,
-        networks: &target.networks,
-        disks: point
-            .disks
-            .iter()
-            .map(|disk| &disk.name)
-            .chain(excluded.iter().map(|disk| &disk.name))
-            .map(|name| (name.clone(), (PathBuf::new(), "qcow2")))
-            .collect(),
-        variables: place(VARIABLES),
-        firmware: place(FIRMWARE),
-        tpm_file: place(TPM_FILE),
-        exists: |path| Path::new(path).exists(),
-    };
-    notes.extend(renew(&before, &wishes).1);
-    Ok(notes)
-}
+/// The image of each restored disk and its format, by target.
+type Images = BTreeMap<String, (PathBuf, &'static str)>;
 
 impl VmRestore {
     /// Reads the VM's files from the point and checks for conflicts before any disk is written. `fresh` is the UUID for a new identity.
     pub async fn new(
+        config: MachineConfig,
+        reader: &VaultReader,
+        point: &Manifest,
+        target: (&MachineTarget, MachineId),
+        folder: &Path,
+        replaces: bool,
+    ) -> Result<Self, WorkerError> {
+        let mut restore = Self::read(config, reader, point, target, folder, replaces).await?;
+        restore.check().await?;
+        restore.make_folders()?;
+        Ok(restore)
+    }
+
+    /// Only reads the point. A preview goes on with [`Self::check`] and [`Self::preview`].
+    #[doc(hidden)]
+    pub async fn read(
         config: MachineConfig,
         reader: &VaultReader,
         point: &Manifest,
@@ -175,16 +150,6 @@ impl VmRestore {
             super::origin::mark(&mut before, point.item);
         }
         let machine = identity(&domain, target, fresh);
-        let room = check_room(&config, machine, &target.name, replaces).await?;
-        notes.extend(room.warnings);
-        if room.has_old_vm {
-            notes.extend(
-                old_state(config.hypervisor.as_ref(), machine)
-                    .await
-                    .map_err(LiveError::from)?,
-            );
-        }
-
         let stored = VmSecrets::of(reader, point).await?.unwrap_or_default();
         let secrets = NewSecrets {
             tpm: tpm_secret(&stored, &domain, &mut notes)?,
@@ -205,11 +170,7 @@ impl VmRestore {
             }
         }
         let has_state = files.iter().any(|(path, _)| path.starts_with(&tpm));
-        if has_state {
-            for folder in tpm.ancestors().take(2).collect::<Vec<_>>().into_iter().rev() {
-                make_folder(folder).map_err(LiveError::from)?;
-            }
-        } else if domain.tpm.is_some() && tpm_file.is_none() {
+        if !has_state && domain.tpm.is_some() && tpm_file.is_none() {
             let state = if tpm.exists() {
                 "keeps the state that this host has"
             } else {
@@ -219,23 +180,17 @@ impl VmRestore {
                 "the VM's TPM {state}, because the point does not have its state"
             ));
         }
-        let definition = folder.join(DEFINITION);
-        let mut made = files
-            .iter()
-            .map(|(path, _)| path.as_path())
-            .chain([definition.as_path()]);
-        let taken = made.find(|path| !replaces && path.exists()).map(Path::to_owned);
-        drop(made);
-        if let Some(path) = taken {
-            return Err(LiveError::from(SinkError::Exists(path)).into());
-        }
-        make_folder(folder).map_err(LiveError::from)?;
         Ok(Self {
             config,
             target: target.clone(),
             machine,
             before,
-            kept: Vec::new(),
+            destination: match target.same_identity {
+                true => Destination::SameVm(SameVm::default()),
+                false => Destination::Isolated,
+            },
+            sources: Sources::new(),
+            has_old_vm: false,
             excluded: excluded::read(reader, point).await?,
             folder: folder.to_owned(),
             files,
@@ -248,6 +203,100 @@ impl VmRestore {
             secrets,
             network: BTreeMap::new(),
         })
+    }
+
+    /// Refuses a VM that this host cannot take, and learns what the host has for it.
+    #[doc(hidden)]
+    pub async fn check(&mut self) -> Result<(), LiveError> {
+        let hypervisor = self.config.hypervisor.as_ref();
+        let room = check_room(&self.config, self.machine, &self.target.name, self.replaces).await?;
+        self.has_old_vm = room.has_old_vm;
+        self.notes.extend(room.warnings);
+        if room.has_old_vm {
+            self.notes.extend(old_state(hypervisor, self.machine).await?);
+        }
+        let networks = match self.before.at("devices/interface") {
+            Some(_) if self.target.same_identity || !self.target.networks.is_empty() => hypervisor.networks().await,
+            _ => Vec::new(),
+        };
+        self.notes
+            .extend(check_networks(&self.before, &self.target.networks, &networks)?);
+        if let Destination::SameVm(host) = &mut self.destination {
+            host.networks = networks;
+            if room.has_old_vm {
+                host.present = Some(hypervisor.definition(self.machine).await?);
+            }
+        }
+        Ok(())
+    }
+
+    /// libvirt's directory for the TPM, if the point has its state.
+    fn tpm_folder(&self) -> Option<PathBuf> {
+        Some(self.config.host.tpm(self.machine)).filter(|tpm| self.files.iter().any(|(path, _)| path.starts_with(tpm)))
+    }
+
+    fn make_folders(&self) -> Result<(), LiveError> {
+        make_tpm_folder(&self.config.host.tpm(self.machine), &self.files)?;
+        let definition = self.folder.join(DEFINITION);
+        let mut made = self.files.iter().map(|(path, _)| path).chain([&definition]);
+        if let Some(path) = made.find(|path| !self.replaces && path.exists()) {
+            return Err(SinkError::Exists(path.clone()).into());
+        }
+        Ok(make_folder(&self.folder)?)
+    }
+
+    /// The plan for these images, and the empty disks that it needs.
+    fn plan_with_stand_ins(&self, mut disks: Images) -> (Plan, Vec<(&ExcludedDisk, PathBuf)>) {
+        let missing = self.excluded.iter().filter(|disk| !disks.contains_key(&disk.name));
+        let mut empty = Vec::from_iter(missing.zip(excluded::free_paths(&self.folder)));
+        disks.extend(
+            empty
+                .iter()
+                .map(|(disk, path)| (disk.name.clone(), (path.clone(), "qcow2"))),
+        );
+        let spec = RestoredVmSpec {
+            name: &self.target.name,
+            machine: self.machine,
+            same_identity: self.target.same_identity,
+            networks: &self.target.networks,
+            disks,
+            variables: self.variables.as_deref(),
+            firmware: self.firmware.as_deref(),
+            tpm_file: self.tpm_file.as_deref(),
+            exists: |path| Path::new(path).exists(),
+        };
+        let on_server = |(target, source): (&String, &Element)| {
+            (
+                target.clone(),
+                Element::new("disk").with("type", "network").holding(source.clone()),
+            )
+        };
+        let sources = self.network.iter().map(on_server).chain(self.sources.clone()).collect();
+        let mut plan = devices::plan(&self.before, &self.destination, &spec, &sources);
+        let images = Vec::from_iter(devices::of_kind(&plan.definition, "disk").filter_map(image));
+        empty.retain(|(_, path)| images.iter().any(|image| Path::new(image) == path));
+        let stand_ins = empty.iter().map(|(disk, _)| disk.empty_warning());
+        plan.notes.splice(0..0, self.notes.iter().cloned().chain(stand_ins));
+        if matches!(self.destination, Destination::SameVm(_)) {
+            plan.notes.extend(plan.findings.warnings.clone());
+        }
+        (plan, empty)
+    }
+
+    /// What [`Self::define`] would make of the VM's devices with these images.
+    #[doc(hidden)]
+    pub fn plan(&self, disks: Images) -> Plan {
+        self.plan_with_stand_ins(disks).0
+    }
+
+    /// As [`Self::plan`], for a dry run.
+    #[doc(hidden)]
+    pub fn preview(&self, disks: Images) -> Result<Plan, LiveError> {
+        self.tpm_folder().map_or(Ok(()), |tpm| sink::check_writable(&tpm))?;
+        let mut plan = self.plan(disks);
+        let replaced = format!("VM {} gets the definition that the point has", self.target.name);
+        plan.notes.splice(0..0, self.has_old_vm.then_some(replaced));
+        Ok(plan)
     }
 
     /// Names the passphrase of a restored disk, if it has one.
@@ -265,43 +314,27 @@ impl VmRestore {
     /// `now` is set for instant recovery, where the point still backs the disks.
     pub async fn define(
         mut self,
-        mut disks: BTreeMap<String, (PathBuf, &'static str)>,
+        disks: BTreeMap<String, (PathBuf, &'static str)>,
         now: Option<&InstantRestore>,
     ) -> Result<Vec<String>, LiveError> {
         // ◆ Check again: the old VM may have been started or saved while its disks were written.
         check_room(&self.config, self.machine, &self.target.name, self.replaces).await?;
-        for disk in &self.excluded {
-            if !disks.contains_key(&disk.name) && !has_disk(&self.kept, &disk.name) {
-                disks.insert(disk.name.clone(), (disk.create_empty(&self.folder).await?, "qcow2"));
-                self.notes.push(disk.empty_warning());
-            }
-        }
-        let (mut definition, notes) = renew_keeping(
-            &self.before,
-            &RestoredVmSpec {
-                name: &self.target.name,
-                machine: self.machine,
-                same_identity: self.target.same_identity,
-                networks: &self.target.networks,
-                disks,
-                variables: self.variables.as_deref(),
-                firmware: self.firmware.as_deref(),
-                tpm_file: self.tpm_file.as_deref(),
-                exists: |path| Path::new(path).exists(),
+        let restored = Vec::from_iter(disks.keys().cloned());
+        let (
+            Plan {
+                mut definition, notes, ..
             },
-            &self.kept,
-        );
-        for disk in definition
-            .children_mut("devices")
-            .flat_map(|devices| devices.children_mut("disk"))
-        {
-            if let Some((source, file)) = self.network.remove(target(disk)).zip(disk.child_mut("source")) {
-                *file = source;
-                disk.set("type", "network");
-            }
+            empty,
+        ) = self.plan_with_stand_ins(disks);
+        for (disk, path) in empty {
+            disk.create_at(&path).await?;
         }
+        self.notes = notes;
         manager::mark_unmanaged(&mut definition);
         if let Some(now) = now {
+            if matches!(self.destination, Destination::Site(_)) {
+                streaming::save_policies(&mut definition, &Vec::from_iter(restored.iter().map(String::as_str)));
+            }
             now.stand(&mut definition);
         }
         // The new secrets are private, so the VM's next backups need these copies.
@@ -319,7 +352,6 @@ impl VmRestore {
                 .iter()
                 .map(|path| format!("a secret file of the VM is now {}", path.display())),
         );
-        self.notes.extend(notes);
         // Log the warnings first, because they may explain why libvirt refuses the VM.
         self.notes.iter().for_each(|note| tracing::warn!("{note}"));
         let file = self.folder.join(DEFINITION);
@@ -346,32 +378,16 @@ impl VmRestore {
         Ok(self.notes)
     }
 
-    /// Names the devices, and the sources of disks, that stay as they are.
     #[doc(hidden)]
-    pub fn keep(&mut self, parts: Vec<Element>) {
-        self.kept = parts;
+    pub fn set_destination(&mut self, destination: Destination, sources: Sources) {
+        (self.destination, self.sources) = (destination, sources);
     }
 
     /// Keeps the excluded disks of the VM that the restore replaces.
     #[doc(hidden)]
     pub fn keep_disks(&mut self, disks: Vec<Element>) {
-        let Some(devices) = self.before.child_mut("devices") else {
-            return;
-        };
-        for mut disk in disks {
-            // The point's definition may give the disk's present address to another device.
-            let is_taken = devices
-                .elements()
-                .any(|other| other.child("address") == disk.child("address") && target(other) != target(&disk));
-            if is_taken {
-                disk = super::definition::unplaced(&disk);
-            }
-            let old = devices.children_mut("disk").find(|old| target(old) == target(&disk));
-            match old {
-                Some(old) => old.clone_from(&disk),
-                None => devices.nodes.push(Node::Element(disk.clone())),
-            }
-            self.kept.push(disk);
+        if let Destination::SameVm(host) = &mut self.destination {
+            host.excluded = disks;
         }
     }
 
@@ -381,21 +397,46 @@ impl VmRestore {
     }
 }
 
-fn has_disk(devices: &[Element], name: &str) -> bool {
-    devices
-        .iter()
-        .any(|device| device.name == "disk" && target(device) == name)
+/// Refuses a mapping to a network that libvirt does not have. A missing bridge gives only a warning, because the worker may be in a container.
+fn check_networks(
+    definition: &Element,
+    mappings: &BTreeMap<String, String>,
+    networks: &[Network],
+) -> Result<Vec<String>, LiveError> {
+    let mut warnings = Vec::new();
+    for (kind, old) in devices::of_kind(definition, "interface").filter_map(network) {
+        let Some(name) = mappings.get(&old).filter(|_| !networks.is_empty()) else {
+            continue;
+        };
+        match Network::find(networks, kind, name) {
+            Some(found) if found.is_active => {}
+            None if kind == "network" => {
+                return Err(LiveError::Provider {
+                    kind: Kind::Invalid,
+                    message: format!("this host has no network {name}"),
+                    hint: String::from("`virsh net-list --all` there shows its networks"),
+                });
+            }
+            _ => warnings.push(format!("the VM starts only when this host has an active {kind} {name}")),
+        }
+    }
+    Ok(warnings)
 }
 
 /// What a host that can take a restored VM has already.
-struct Room {
-    has_old_vm: bool,
+pub(super) struct Room {
+    pub(super) has_old_vm: bool,
     warnings: Vec<String>,
 }
 
 /// Refuses a name or UUID that another VM on this host has, and a host whose manager tolerates no other VM.
 /// The old VM may be replaced if it is off, and has neither saved memory nor a manager.
-async fn check_room(config: &MachineConfig, machine: MachineId, name: &str, replaces: bool) -> Result<Room, LiveError> {
+pub(super) async fn check_room(
+    config: &MachineConfig,
+    machine: MachineId,
+    name: &str,
+    replaces: bool,
+) -> Result<Room, LiveError> {
     let hypervisor = config.hypervisor.as_ref();
     let mut has_old_vm = false;
     let mut managers: BTreeMap<&str, &Manager> = BTreeMap::new();
@@ -463,7 +504,16 @@ pub fn make_folder(path: &Path) -> Result<(), SinkError> {
     made.map_err(|source| SinkError::from_io("make directory", path, source))
 }
 
-fn write(files: &[(PathBuf, Vec<u8>)]) -> Result<(), SinkError> {
+/// Creates libvirt's directory for a TPM, if one of the files belongs there.
+pub(super) fn make_tpm_folder(tpm: &Path, files: &[(PathBuf, Vec<u8>)]) -> Result<(), SinkError> {
+    if files.iter().any(|(path, _)| path.starts_with(tpm)) {
+        make_folder(durable::folder_of(tpm))?;
+        make_folder(tpm)?;
+    }
+    Ok(())
+}
+
+pub(super) fn write(files: &[(PathBuf, Vec<u8>)]) -> Result<(), SinkError> {
     for (path, file) in files {
         let written = durable::make_folder(durable::folder_of(path)).and_then(|()| durable::replace(path, file));
         written.map_err(|source| SinkError::from_io("write", path, source))?;

@@ -268,7 +268,8 @@ fn tpm(tpm: &Element) -> Option<TpmState> {
 }
 
 /// The name of the image of a disk or backing layer.
-fn image(of: &Element) -> Option<String> {
+#[doc(hidden)]
+pub fn image(of: &Element) -> Option<String> {
     let source = of.child("source")?;
     let said = |name: &str| source.attribute(name).filter(|value| !value.is_empty());
     match of.attribute("type") {
@@ -288,7 +289,8 @@ fn image(of: &Element) -> Option<String> {
 }
 
 /// Splits the name of a pool image into pool and volume.
-pub(super) fn volume(image: &str) -> Option<(&str, &str)> {
+#[doc(hidden)]
+pub fn volume(image: &str) -> Option<(&str, &str)> {
     image.strip_prefix(VOLUME)?.split_once('/')
 }
 

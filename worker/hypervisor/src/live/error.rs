@@ -226,7 +226,9 @@ impl LiveError {
             Self::Unencryptable { .. } => {
                 Some("restore with --machine to new qcow2 or raw files, or write plain text with --decrypt")
             }
-            Self::OnlyRunning { .. } => Some("start the VM; `virsh start --paused` is enough"),
+            Self::OnlyRunning { .. } => Some(
+                "start the VM; `virsh start --paused` is enough, unless a manager such as Nova owns it. A stopped VM on Ceph needs a provider with a [libvirt] table (docs/guides/ceph.md)",
+            ),
             Self::IoThread { .. } => Some(
                 "use QEMU 10.0 or later, or no I/O threads; QEMU 8 and 9 must pass a trial (docs/guides/machines.md), whose result is in the job log",
             ),

@@ -55,13 +55,19 @@ impl ExcludedDisk {
 
     /// Creates the empty disk under a name that no file in `folder` has.
     pub async fn create_empty(&self, folder: &Path) -> Result<PathBuf, SinkError> {
-        let mut paths = (1..).map(|number: u64| folder.join(format!("{STAND_IN}{number}.qcow2")));
-        let path = paths
-            .find(|path| path.symlink_metadata().is_err())
-            .expect("a directory is finite");
-        sink::create(&SinkSpec::new(&path, self.size)).await?.finish().await?;
-        Ok(path)
+        let path = free_paths(folder).next().expect("a directory is finite");
+        self.create_at(&path).await.map(|()| path)
     }
+
+    pub(super) async fn create_at(&self, path: &Path) -> Result<(), SinkError> {
+        sink::create(&SinkSpec::new(path, self.size)).await?.finish().await
+    }
+}
+
+/// The names for empty disks that no file in `folder` has.
+pub(super) fn free_paths(folder: &Path) -> impl Iterator<Item = PathBuf> {
+    let paths = (1..).map(|number: u64| folder.join(format!("{STAND_IN}{number}.qcow2")));
+    paths.filter(|path| path.symlink_metadata().is_err())
 }
 
 /// The disks that a backup without patterns reads.

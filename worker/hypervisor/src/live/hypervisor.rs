@@ -14,6 +14,7 @@ use tresor_vocabulary::ids::MachineId;
 use tresor_worker_disk::qemu::{QemuError, Secret};
 
 use super::domain::DomainError;
+use super::host_resources::{Network, Pool};
 use super::xml::Element;
 pub use tresor_worker_lease::port::guest::{PauseReason, VmRunState};
 
@@ -281,10 +282,35 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// The names of the hypervisor's active networks, and of the host's interfaces.
+    /// The hypervisor's networks, and the host's interfaces. Empty if they are unknown.
     #[doc(hidden)]
-    async fn networks(&self) -> Vec<String> {
+    async fn networks(&self) -> Vec<Network> {
         Vec::new()
+    }
+
+    #[doc(hidden)]
+    async fn pools(&self) -> Result<Vec<Pool>, HypervisorError> {
+        Ok(Vec::new())
+    }
+
+    /// Creates a raw volume, unless the pool has one of that name.
+    #[doc(hidden)]
+    async fn create_volume(&self, pool: &str, _name: &str, _size: u64) -> Result<(), HypervisorError> {
+        Err(HypervisorError::Refused {
+            doing: "create a volume",
+            why: format!("it has no storage pool {pool}"),
+        })
+    }
+
+    #[doc(hidden)]
+    async fn delete_volume(&self, _pool: &str, _name: &str) -> Result<(), HypervisorError> {
+        Ok(())
+    }
+
+    /// Starts a transient VM paused, and ends it at once. It also ends if the future is dropped.
+    #[doc(hidden)]
+    async fn rehearse(&self, _machine: MachineId, _definition: &Element) -> Result<(), HypervisorError> {
+        Ok(())
     }
 
     /// The definitions of a VM's snapshots, parents first, and whether each is the current one.

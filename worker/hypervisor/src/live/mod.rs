@@ -17,6 +17,8 @@
 //! past              keeps changes in the points of a VM that is off
 //! trust             adds the ranges for which a bitmap is not trusted
 //! guard/steps       orders freeze, start and thaw, whichever process dies
+//! devices           plans what becomes of each device of a VM on a host
+//! host_resources    parses the networks and storage pools of a host
 //! definition, pull  plan a restored VM, and the streaming of its data
 //!
 //! hypervisor        the port; virsh implements it for libvirt, and bare for QEMU alone
@@ -33,6 +35,9 @@
 //! hooks             run programs that quiesce applications
 //! attached, saved   the files of a point, and the check for saved memory
 //! define, losses    define a VM from a point, and warn of what its disks lack
+//! rollback          finds the present disks of a VM, to write a point into them
+//! rehearsal         starts a paused copy of a VM, to learn whether the VM would start
+//! volumes           identifies block devices and RBD images
 //! secrets           collects the secrets of a VM, and keeps those of restored VMs
 //! encryption        encrypts restored disks; encrypted_scratch encrypts scratch files
 //! instant_restore   starts a VM before its disks are restored
@@ -49,6 +54,8 @@ mod config;
 pub mod consistency;
 pub mod define;
 pub mod definition;
+#[doc(hidden)]
+pub mod devices;
 pub mod discover;
 mod disk_checks;
 #[doc(hidden)]
@@ -61,6 +68,8 @@ mod error;
 pub mod excluded;
 pub mod guard;
 pub mod hooks;
+#[doc(hidden)]
+pub mod host_resources;
 pub mod hypervisor;
 pub mod instant_restore;
 mod io_threads;
@@ -77,6 +86,10 @@ pub mod offline_backup;
 mod origin;
 pub mod plan;
 mod pull;
+#[doc(hidden)]
+pub mod rehearsal;
+#[doc(hidden)]
+pub mod rollback;
 pub mod saved;
 pub mod scratch_space;
 pub mod secrets;
@@ -87,6 +100,8 @@ pub mod streams;
 pub mod trust;
 pub mod virsh;
 pub mod vm_inspection;
+#[doc(hidden)]
+pub mod volumes;
 pub mod xml;
 
 pub use bitmaps::{Bitmaps, track};

@@ -29,6 +29,7 @@ use super::job::{LiveDisk, LiveJob, TrackedChanges, VmBackupContext, VmBackupSpe
 use super::plan::{CurrentVmState, DiskReadMode, FullReadReason, left_out, plan};
 use super::snapshot::NetworkDisks;
 use super::vm_inspection::Parent;
+use super::xml::Element;
 use super::{LiveError, MachineConfig, name, saved};
 
 pub struct OfflineDisk {
@@ -86,9 +87,9 @@ pub async fn open_after(
         if left_out(disk).is_some() {
             continue;
         }
-        let is_plain =
-            matches!(&*disk.format, "" | "raw") && disk.below.is_empty() && !disk.is_encrypted && !disk.is_sliced;
-        if is_plain && let Some(mut remote) = network.open(element).await? {
+        if is_plain_raw(disk)
+            && let Some(mut remote) = network.open(element).await?
+        {
             snapshots.append(&mut remote.snapshots);
             let (source, path) = (
                 remote.disks.remove(0).source,
@@ -163,6 +164,29 @@ pub async fn open_after(
     })
 }
 
+#[doc(hidden)]
+pub fn is_plain_raw(disk: &DomainDisk) -> bool {
+    matches!(&*disk.format, "" | "raw") && disk.below.is_empty() && !disk.is_encrypted && !disk.is_sliced
+}
+
+/// As [`open_disk`], and also for an RBD image. ◆ It takes no snapshot, so the caller must compare the disk again, or know that nobody starts the VM.
+#[doc(hidden)]
+pub async fn open_disk_or_rbd(
+    config: &MachineConfig,
+    machine: MachineId,
+    (element, disk): (&Element, &DomainDisk),
+) -> Result<OfflineDisk, LiveError> {
+    match super::volumes::rbd_image(config, machine, element).await? {
+        Some(image) if is_plain_raw(disk) => Ok(OfflineDisk {
+            source: image.source().await.map_err(|source| open_error(disk, source))?,
+            path: image.path(),
+            below: Vec::new(),
+            stamp: None,
+        }),
+        _ => open_disk(config, machine, disk).await,
+    }
+}
+
 fn only_running(disk: &DomainDisk, why: impl Into<String>) -> LiveError {
     LiveError::OnlyRunning {
         disk: disk.target.clone(),
@@ -185,7 +209,7 @@ fn open_error(disk: &DomainDisk, source: SourceError) -> LiveError {
 }
 
 /// Finds a disk's image, and the secret of each of its layers.
-async fn locate(
+pub(super) async fn locate(
     config: &MachineConfig,
     machine: MachineId,
     disk: &DomainDisk,

@@ -27,6 +27,12 @@ pub trait Snapshot: Send + Sync {
 pub trait NetworkDisks: Send + Sync {
     /// Takes a snapshot of the image of a `<disk>`. `None` if no provider serves that image.
     async fn open(&self, disk: &Element) -> Result<Option<LiveJob>, LiveError>;
+
+    /// Whether a provider serves the image of a `<disk>`.
+    #[doc(hidden)]
+    fn serves(&self, _disk: &Element) -> bool {
+        false
+    }
 }
 
 impl LiveJob {

@@ -46,7 +46,7 @@ pub(super) async fn of(hypervisor: &dyn Hypervisor, definition: &Element, domain
     hash.first_chunk().copied()
 }
 
-fn of_network_disk(source: &Element) -> Option<String> {
+pub(super) fn of_network_disk(source: &Element) -> Option<String> {
     let server = |host: &Element| {
         let name = host.attribute("name").filter(|name| !is_loopback(name))?;
         Some(format!("{name}:{} ", host.attribute("port").unwrap_or_default()))
@@ -134,7 +134,20 @@ fn of_block_device(device: &Path) -> Option<String> {
     UNIQUE_WWIDS.iter().any(|kind| wwid.starts_with(kind)).then_some(wwid)
 }
 
-fn read(path: &Path) -> Option<String> {
+/// The id of a block device that outlasts a reboot, and whether it is unique among hosts.
+pub(super) fn of_volume(device: &Path) -> Option<(String, bool)> {
+    if let Some(id) = of_block_device(device) {
+        return Some((id, true));
+    }
+    if let Some(partition) = read(&device.join("partition")) {
+        let (disk, _) = of_volume(&device.join(".."))?;
+        return Some((format!("{disk} part {partition}"), false));
+    }
+    let names = ["dm/uuid", "wwid", "device/wwid", "serial", "loop/backing_file"];
+    Some((names.iter().find_map(|name| read(&device.join(name)))?, false))
+}
+
+pub(super) fn read(path: &Path) -> Option<String> {
     let text = std::fs::read_to_string(path).ok()?;
     Some(text.trim().to_owned()).filter(|text| !text.is_empty())
 }

@@ -4,6 +4,7 @@
 
 mod compatibility;
 mod node_listing;
+mod resources;
 mod shell;
 mod start;
 
@@ -21,6 +22,7 @@ use tresor_vocabulary::ids::MachineId;
 use tresor_worker_disk::qemu::{PrivateFolder, QemuError, Secret, tool};
 
 use super::domain::{Domain, DomainError};
+use super::host_resources::{Network, Pool};
 use super::hypervisor::{Guest, Hypervisor, HypervisorError, Job, PauseReason, StreamProgress, VmAction, VmRunState};
 use super::libvirt_xml::redefinition;
 use super::plan::left_out;
@@ -519,9 +521,8 @@ impl Hypervisor for Virsh {
         let (doing, mut uuid) = ("read a secret", name.to_owned());
         if name.parse::<MachineId>().is_err() {
             let table = self.run(doing, &["secret-list"], self.limits.call).await?;
-            let found = table
-                .lines()
-                .find_map(|line| line.trim().strip_suffix(name)?.strip_suffix(" volume "));
+            let mut rows = table.lines().filter_map(|line| line.trim().strip_suffix(name));
+            let found = rows.find_map(|row| row.strip_suffix(" volume ").or(row.strip_suffix(" ceph ")));
             found.unwrap_or(name).trim().clone_into(&mut uuid);
         }
         if self
@@ -562,8 +563,25 @@ impl Hypervisor for Virsh {
         self.list(&["--transient"]).await
     }
 
-    async fn networks(&self) -> Vec<String> {
-        [compatibility::networks(self).await, compatibility::interfaces()].concat()
+    async fn networks(&self) -> Vec<Network> {
+        self.list_networks().await
+    }
+
+    async fn pools(&self) -> Result<Vec<Pool>, HypervisorError> {
+        self.list_pools().await
+    }
+
+    async fn create_volume(&self, pool: &str, name: &str, size: u64) -> Result<(), HypervisorError> {
+        self.create_missing_volume(pool, name, size).await
+    }
+
+    async fn delete_volume(&self, pool: &str, name: &str) -> Result<(), HypervisorError> {
+        let words = ["vol-delete", "--pool", pool, "--vol", name];
+        self.run("delete a volume", &words, self.limits.call).await.map(drop)
+    }
+
+    async fn rehearse(&self, machine: MachineId, definition: &Element) -> Result<(), HypervisorError> {
+        self.start_and_end(machine, definition).await
     }
 
     async fn snapshot_definitions(&self, machine: MachineId) -> Result<Vec<(Element, bool)>, HypervisorError> {

@@ -12,6 +12,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::ids::random_bytes;
+use tresor_vocabulary::provider::parse_mark;
 use tresor_worker_host::extent::{self, Extent};
 
 use crate::protocol::{ProviderError, Result};
@@ -26,6 +28,7 @@ const TIMEOUTS: [&str; 3] = [
 /// The last command must be denied. It would blocklist an address that is reserved for documentation (RFC 5737), for one second.
 const PROBE: &str = "fsid\nosd lspools\nosd blocklist add 192.0.2.1:1/1 1\n";
 
+const TRASH_AT_ONCE: usize = 16;
 const POLL: Duration = Duration::from_millis(10);
 
 /// A long diff must not delay the cleanup.
@@ -223,6 +226,36 @@ impl Ceph {
                 Err(error)
             }
         })
+    }
+
+    /// Removes our snapshots from some images in a pool's trash. Cinder puts a deleted volume there, and our snapshot would keep it for ever.
+    ///
+    /// An image that leaves the trash again costs one full read.
+    pub(super) fn forget_in_trash(&self, pool: &str) -> Result<()> {
+        let mut trash = self.query::<Vec<Value>>(&["trash", "list", pool])?;
+        // Each image costs a call, so a large trash takes several listings.
+        let first = usize::from(u16::from_le_bytes(random_bytes())).checked_rem(trash.len());
+        trash.rotate_left(first.unwrap_or(0));
+        let (pool, namespace) = pool.split_once('/').unwrap_or((pool, ""));
+        for id in trash
+            .iter()
+            .take(TRASH_AT_ONCE)
+            .filter_map(|image| image["id"].as_str())
+        {
+            let image = ["--pool", pool, "--namespace", namespace, "--image-id", id];
+            for snapshot in self.query::<Vec<Snap>>(&[&["snap", "list"], &image[..]].concat())? {
+                if parse_mark(&snapshot.name).is_some() {
+                    self.rbd(
+                        &[
+                            &["snap", "remove", "--no-progress", "--snap", &snapshot.name],
+                            &image[..],
+                        ]
+                        .concat(),
+                    )?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The exact diff since a snapshot, or else the allocated ranges. It includes the ranges that became zeros.

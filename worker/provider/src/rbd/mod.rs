@@ -169,6 +169,7 @@ impl Rbd {
         self.ceph.cluster()?;
         let mut images: BTreeMap<String, (u64, Vec<String>)> = BTreeMap::new();
         for pool in &self.ceph.pools {
+            warn(self.ceph.forget_in_trash(pool));
             for row in self.ceph.query::<Vec<Value>>(&["list", "--long", pool])? {
                 let (bytes, marks) = images
                     .entry(format!("{pool}/{}", row["image"].as_str().unwrap_or_default()))

@@ -23,6 +23,7 @@ mod machine;
 mod provider_restore;
 mod restore;
 mod retired_stores;
+pub(super) mod rollback;
 mod serve;
 mod site;
 mod standby;
@@ -45,7 +46,7 @@ use super::port::{Outcome, Work};
 
 pub(super) use claim::{vault_error, withdraw_claim};
 pub(super) use provider_restore::ProviderRestore;
-pub(super) use restore::{place_of, refuse_saved};
+pub(super) use restore::{access_of, images_of, place_of, refuse_saved};
 pub use verify::verify_report;
 
 /// The result of a successful attempt.
@@ -100,7 +101,8 @@ fn kind(work: &Work) -> (JobProfile, Runner<'_>) {
     match work {
         Work::Backup(work) if work.machine.is_some() => (backup::PROFILE, runner(|job| machine::run(job, work))),
         Work::Backup(work) => (backup::PROFILE, runner(|job| backup::run(job, work))),
-        Work::Restore(work) => (restore::PROFILE, runner(|job| restore::run(job, work))),
+        Work::Restore(work) => (restore::PROFILE, runner(|job| restore::run(job, work, false))),
+        Work::Plain(Message::Restore(work)) => (restore::PROFILE, runner(|job| restore::run_message(job, work))),
         Work::Verify(work) => (verify::PROFILE, runner(|job| verify::run(job, work))),
         Work::Claim { make, term } => (claim::PROFILE, runner(|job| claim::run(job, make.as_ref(), *term))),
         Work::Plain(Message::Site(work)) => (site::profile(work), runner(|job| site::run(job, work))),
@@ -120,7 +122,6 @@ fn kind(work: &Work) -> (JobProfile, Runner<'_>) {
         Work::Plain(
             Message::Backup(_)
             | Message::Machines(_)
-            | Message::Restore(_)
             | Message::RestoreMachine(_)
             | Message::StartMachine(_)
             | Message::Verify(_)

@@ -20,7 +20,7 @@ use tresor_worker_hypervisor::live::{LiveConfig, LiveError};
 use tresor_worker_pipeline::backup::attachments;
 use tresor_worker_pipeline::error::WorkerError;
 use tresor_worker_pipeline::limits::paced_sink;
-use tresor_worker_pipeline::restore::{Existing, PlacedDisk, Target};
+use tresor_worker_pipeline::restore::{PlacedDisk, Target};
 use tresor_worker_provider::config::Config;
 use tresor_worker_provider::libvirt::CephAccess;
 use tresor_worker_provider::protocol::{NewDisk, ProviderError};
@@ -171,7 +171,14 @@ impl<'a> ProviderRestore<'a> {
                 })
                 .await?;
             }
-            write(job, (vault, reader, point), &self.placed, Existing::Refuse, sinks).await
+            write(
+                job,
+                (vault, reader, point),
+                &self.placed,
+                super::restore::Targets::Sinks(sinks),
+                false,
+            )
+            .await
         };
         let mut written = match Box::pin(writing).await {
             Ok(written) => written,

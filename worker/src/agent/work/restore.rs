@@ -13,7 +13,7 @@ use tresor_storage::sweep::RelocationResolver;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::MachineId;
-use tresor_worker_disk::sink::DiskSink;
+use tresor_worker_disk::sink::{DiskAccess, DiskSink};
 use tresor_worker_disk::source::DiskFormat;
 use tresor_worker_hypervisor::live::define::VmRestore;
 use tresor_worker_hypervisor::live::encryption::Passphrase;
@@ -29,9 +29,10 @@ use super::{AttemptSuccess, JobProfile, Mode, ProviderRestore};
 use crate::agent::job::{INDEX_PATIENCE, Job};
 use crate::agent::job_error::JobError;
 use crate::agent::paths::{disk_format, host_path};
-use crate::agent::port::{Outcome, RestoreWork, Work};
+use crate::agent::port::{Outcome, RestoreWork};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
+use crate::agent::wire;
 
 /// Damaged ranges that a failure names.
 const DAMAGE_NAMED: usize = 3;
@@ -64,9 +65,16 @@ pub(in crate::agent) async fn refuse_saved(
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("restore", Mode::NeedsLease);
 
-/// Restores all disks or none, because the partial restore of a damaged point would block the next attempt.
-pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess, JobError> {
-    let existing = Existing::of(work.overwrite, work.in_place);
+pub(super) async fn run_message(job: &Job, message: &v1::RestoreWork) -> Result<AttemptSuccess, JobError> {
+    let work = wire::restore_work(message.clone()).map_err(JobError::Lease)?;
+    match &message.rollback {
+        Some(rollback) => Box::pin(super::rollback::run(job, &work, rollback)).await,
+        None => Box::pin(run(job, &work, message.allow_backing)).await,
+    }
+}
+
+/// Opens the point of a restore.
+pub(super) async fn open(job: &Job, work: &RestoreWork) -> Result<(JobVault, Arc<VaultReader>, Manifest), JobError> {
     let vault = job.open_vault().await?;
     // Send these requests concurrently, because the store may have high latency.
     let moves = Arc::new(RelocationResolver::new(Arc::clone(&vault.vault), None));
@@ -81,13 +89,38 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess,
     ))
     .await;
     let (manifest, ()) = (manifest?, listed?);
+    // Usually the recipe's hints lead to every chunk. If a backup stored lost data again elsewhere, the index knows the new place.
+    let reader = Arc::new(VaultReader::new(Arc::clone(&vault.vault), index).led_by(moves));
+    Ok((vault, reader, manifest))
+}
+
+/// The image of each disk and its format, for a VM's definition.
+pub(in crate::agent) fn images_of(placed: &[PlacedDisk<'_>]) -> BTreeMap<String, (PathBuf, &'static str)> {
+    let image = |placed: &PlacedDisk<'_>| {
+        let Target { path, format } = &placed.target;
+        (placed.disk.name.clone(), (path.clone(), format.qemu_name()))
+    };
+    placed.iter().map(image).collect()
+}
+
+/// How to open each target of a restore in place.
+pub(in crate::agent) fn access_of(placed: &[PlacedDisk<'_>], allow_backing: bool) -> Vec<DiskAccess> {
+    let access = DiskAccess {
+        allow_backing,
+        ..DiskAccess::default()
+    };
+    vec![access; placed.len()]
+}
+
+/// Restores all disks or none, because the partial restore of a damaged point would block the next attempt.
+pub(super) async fn run(job: &Job, work: &RestoreWork, allow_backing: bool) -> Result<AttemptSuccess, JobError> {
+    let existing = Existing::of(work.overwrite, work.in_place);
+    let (vault, reader, manifest) = Box::pin(open(job, work)).await?;
     let names: Vec<String> = Some(work.disk.clone())
         .filter(|name| !name.is_empty())
         .into_iter()
         .collect();
     let disks = choose_disks(&manifest, &names)?;
-    // Usually the recipe's hints lead to every chunk. If a backup stored lost data again elsewhere, the index knows the new place.
-    let reader = Arc::new(VaultReader::new(Arc::clone(&vault.vault), index).led_by(moves));
     let provided = Box::pin(ProviderRestore::of(
         job.machines.as_ref(),
         work,
@@ -135,18 +168,23 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<AttemptSuccess,
     make_folder(&placed, &to).map_err(|source| WorkerError::sink(first, source))?;
     job.unless_stopped(refuse_wrong_names(&reader, &placed)).await?;
 
-    let mut written = Box::pin(write(job, (&vault, &reader, &manifest), &placed, existing, Vec::new())).await?;
+    let targets = Targets::Paths(existing, &access_of(&placed, allow_backing));
+    let mut written = Box::pin(write(
+        job,
+        (&vault, &reader, &manifest),
+        &placed,
+        targets,
+        work.allow_damage,
+    ))
+    .await?;
     warnings.append(&mut written.report.warnings);
     if let Some(mut anew) = anew {
         anew.keep_disks(spared.kept);
         placed
             .iter()
             .for_each(|placed| anew.set_secret(&placed.disk.name, placed.secret.clone()));
-        let disk = |placed: &PlacedDisk<'_>| {
-            let Target { path, format } = &placed.target;
-            (placed.disk.name.clone(), (path.clone(), format.qemu_name()))
-        };
-        let disks: BTreeMap<_, _> = placed.iter().map(disk).collect();
+        let disks = images_of(&placed);
+        written.report.devices = anew.plan(disks.clone()).devices;
         warnings.extend(job.unless_stopped(Box::pin(anew.define(disks, None))).await?);
     }
     written.report.warnings = warnings;
@@ -168,17 +206,27 @@ impl From<WrittenDisks> for AttemptSuccess {
     }
 }
 
-/// Writes the disks to their paths, or to `sinks` if there are any.
+/// Where the disks of a restore go.
+pub(super) enum Targets<'a> {
+    /// To their paths, with the access of each.
+    Paths(Existing, &'a [DiskAccess]),
+    /// To new disks that are open already.
+    Sinks(Vec<Arc<dyn DiskSink>>),
+}
+
 pub(super) async fn write(
     job: &Job,
     (vault, reader, manifest): (&JobVault, &Arc<VaultReader>, &Manifest),
     placed: &[PlacedDisk<'_>],
-    existing: Existing,
-    sinks: Vec<Arc<dyn DiskSink>>,
+    targets: Targets<'_>,
+    allow_damage: bool,
 ) -> Result<WrittenDisks, JobError> {
     job.enter(Stage::Writing);
     let unfinished = job.vaults.unfinished();
-    let allow_damage = matches!(&job.lease.work, Work::Restore(work) if work.allow_damage);
+    let (existing, access, sinks) = match targets {
+        Targets::Paths(existing, access) => (existing, access.to_vec(), Vec::new()),
+        Targets::Sinks(sinks) => (Existing::Refuse, access_of(placed, false), sinks),
+    };
     let request = DisksRequest {
         point: manifest,
         disks: placed,
@@ -191,7 +239,7 @@ pub(super) async fn write(
         progress: job.activity.count(),
         cancel: job.stop.token(),
     };
-    let restored = restore::run_disks_into(reader, &request, sinks, |disk, restored| {
+    let restored = restore::run_disks_with(reader, &request, &access, sinks, |disk, restored| {
         let outcome = restored?;
         match damage_text(disk, &outcome).filter(|_| !allow_damage) {
             Some(what) => Err(damaged(manifest, format!("{what}; --allow-damage restores the rest"))),

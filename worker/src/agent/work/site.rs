@@ -3,9 +3,11 @@
 use futures::FutureExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_worker_hypervisor::live::{LiveError, hooks};
 use tresor_worker_hypervisor::processes::ProcessCommand;
-use tresor_worker_pipeline::backup::{self, Engine, Shares, Steering};
+use tresor_worker_pipeline::backup::{self, BackupRequest, Engine, Shares, Steering};
+use tresor_worker_provider::libvirt::RbdDisks;
 use tresor_worker_site::{Promotion, SiteHost, Vm, run_hook};
 
 use tresor_proto::site::{SiteOperation, SiteTask};
@@ -64,6 +66,9 @@ fn end_start_if_host_failed(error: JobError) -> JobError {
 pub(super) async fn run(job: &Job, work: &v1::SiteWork) -> Result<AttemptSuccess, JobError> {
     let task = SiteTask::of(&work.task).ok_or(JobError::Unable("recovery"))?;
     let vms = work.machines.iter().map(Vm::of).collect::<Result<Vec<_>, _>>()?;
+    if matches!(task, SiteTask::Start | SiteTask::Restart) {
+        host(job, work)?.cancel_rehearsals().await;
+    }
     match (work.operation(task), vms.as_slice()) {
         (SiteOperation::Start { .. }, [vm]) => {
             let process = vm.point.map(|(point, _)| (job.lease.id.job, point));
@@ -146,7 +151,7 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
                 .extend(names.filter_map(|name| hooks::program(hook_folder(job), name).err()));
             report.memory = tresor_worker_drill::host::memory("MemAvailable").unwrap_or(0);
             if !vms.is_empty() {
-                Box::pin(host(job, work)?.inspect(vms, &reader().await?, &mut report)).await;
+                Box::pin(host(job, work)?.inspect(vms, &reader().await?, &mut report)).await?;
             }
         }
         SiteOperation::Autostart { .. } => {
@@ -164,7 +169,13 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
                 host.autostart(&waiting, &Vec::from_iter(stores), &mut report).await?;
             }
             if !report.waits {
-                Box::pin(host.inspect_sources(vms, &mut report)).await;
+                // Nothing is read, so no item and no point names a snapshot.
+                let network = RbdDisks {
+                    host: &host.config.host,
+                    item: ItemId([0; 16]),
+                    point: PointId([0; 16]),
+                };
+                Box::pin(host.inspect_sources(vms, &network, &mut report)).await;
             }
         }
         SiteOperation::Replicate { .. } => {
@@ -173,6 +184,7 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
         SiteOperation::Check { .. } | SiteOperation::ReadAddresses | SiteOperation::Retire | SiteOperation::Evict => {
             report.machines = Box::pin(host(job, work)?.each(task, vms, Some(&reader().await?))).await?;
         }
+        SiteOperation::CheckErrors => drop(Box::pin(host(job, work)?.each(task, vms, None)).await?),
         SiteOperation::Fence { .. } => {
             let host = host(job, work)?;
             report.machines = Box::pin(host.each(task, vms, None)).await?;
@@ -184,6 +196,12 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
 }
 
 async fn save(job: &Job, work: &v1::SiteWork, vm: &Vm) -> Result<AttemptSuccess, JobError> {
+    let request = host(job, work)?.backup_of_old_disks(vm, job.effort).await?;
+    back_up_without_parent(job, request).await
+}
+
+/// Makes and commits a point of disks that are open already.
+pub(super) async fn back_up_without_parent(job: &Job, request: BackupRequest) -> Result<AttemptSuccess, JobError> {
     let (claim, vault) = (job.claim()?, job.open_vault().await?);
     let routed = job.routed(&vault, claim).await?;
     let control = job.control(&vault, claim, Vec::new(), routed.clone());
@@ -202,7 +220,6 @@ async fn save(job: &Job, work: &v1::SiteWork, vm: &Vm) -> Result<AttemptSuccess,
         damage: Arc::clone(&vault.damage),
         grain_cache: None,
     };
-    let request = host(job, work)?.backup_of_old_disks(vm, job.effort).await?;
     Box::pin(backup::run(
         &engine,
         request,

@@ -233,7 +233,7 @@ impl<'a> InstantRecoveryJob<'a> {
         }
         if let (Some(config), false) = (&self.libvirt, moving.is_prepared()) {
             let looks = define::look(config, &reader, &point, self.target, self.failover.is_some());
-            self.job.unless_stopped(looks).await?;
+            self.job.unless_stopped(Box::pin(looks)).await?;
         }
         // The whole disks will be copied here, not only the guest's writes.
         if let Some((disk, source)) = Box::pin(lacking(&reader, &placed, Existing::Refuse)).await {

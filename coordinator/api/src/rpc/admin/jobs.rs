@@ -7,15 +7,18 @@ use tresor_coordinator_security::Permission;
 use tresor_coordinator_state::command::{Command, CommandKind as Kind, ItemSpec, RestoreTarget, Work};
 use tresor_coordinator_state::entry::{IdempotencyKey, Time};
 use tresor_coordinator_state::rows::{Attempt, Job, JobState};
+use tresor_coordinator_state::work::RollbackJob;
 use tresor_coordinator_state::work::{
     BackupJob, InstantRestoreJob, MachineRestoreJob, OfferJob, RestoreJob, VerifyJob,
 };
 use tresor_coordinator_state::{State, Subject};
 use tresor_coordinator_view::error::found;
+use tresor_coordinator_view::own_target;
 use tresor_coordinator_view::scope::has_job;
 use tresor_coordinator_view::status::has_word;
 use tresor_coordinator_view::{RequestError, convert, fields, machine, resolve};
 use tresor_proto::stored_texts::RestoreFormat;
+use tresor_proto::stored_texts::with_backing;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, VaultId, WorkerId};
 use tresor_vocabulary::level::Level;
@@ -71,6 +74,18 @@ pub(super) fn restore_target(message: &v1::StartRestoreRequest) -> Answer<Restor
             "restores disks to a path, and defines no VM",
         ));
     }
+    if message.allow_backing && !message.in_place {
+        return Err(Refused::invalid(
+            "allow_backing",
+            "needs in_place and a disk as the target",
+        ));
+    }
+    let format = RestoreFormat {
+        name: &fields::format("format", &message.format)?,
+        decrypts: message.decrypt,
+        allows_damage: message.allow_damage,
+    }
+    .to_string();
     Ok(RestoreTarget {
         disk: message.disk.clone(),
         path: if message.provider.is_empty() {
@@ -78,12 +93,11 @@ pub(super) fn restore_target(message: &v1::StartRestoreRequest) -> Answer<Restor
         } else {
             provider_path(message)?
         },
-        format: RestoreFormat {
-            name: &fields::format("format", &message.format)?,
-            decrypts: message.decrypt,
-            allows_damage: message.allow_damage,
-        }
-        .to_string(),
+        format: if message.allow_backing {
+            with_backing(&format)
+        } else {
+            format
+        },
         overwrite: message.overwrite,
         in_place: message.in_place,
     })
@@ -126,7 +140,11 @@ fn same_restore(state: &State, work: &Work) -> Option<JobId> {
     let (_, host, target) = work.restore()?;
     let job = state.open_restore(host, &target.path)?;
     let row = state.jobs().get(&job)?;
-    (row.spec.work == *work && !row.cancel_requested).then_some(job)
+    let is_same = match (row.spec.work.rollback(), work.rollback()) {
+        (Some(open), Some(new)) => open.restore == new.restore,
+        _ => row.spec.work == *work,
+    };
+    (is_same && !row.cancel_requested).then_some(job)
 }
 
 /// Whether a new job should replace an identical restore that waits to retry. The backoff may be half an hour, and a user who asks again
@@ -242,9 +260,16 @@ impl Services {
         Ok(())
     }
 
+    /// Settles a request's target, and returns whether it asks to roll its item's VM back.
+    pub(super) async fn settle_rollback(&self, caller: &Caller, request: &mut v1::StartRestoreRequest) -> Answer<bool> {
+        let is_in_place = request.in_place && request.machine.is_none();
+        self.settle(caller, request).await?;
+        Ok(is_in_place && request.machine.is_some())
+    }
+
     pub(crate) async fn start_restore(&self, caller: &Caller, mut message: v1::StartRestoreRequest) -> Answer<v1::Job> {
         let key = fields::key(&message.idempotency_key)?;
-        self.settle(caller, &mut message).await?;
+        let is_rollback = self.settle_rollback(caller, &mut message).await?;
         let target = restore_target(&message)?;
         let machine = message.machine.clone().map(machine::target);
         let seen = (self.presence(), self.clock.monotonic_ms());
@@ -260,12 +285,21 @@ impl Services {
                     target,
                     machine,
                 }),
-                Some(machine) => Work::RestoreMachine(MachineRestoreJob {
-                    point,
-                    host,
-                    target,
-                    machine,
-                }),
+                Some(machine) => {
+                    let restore = MachineRestoreJob {
+                        point,
+                        host,
+                        target,
+                        machine,
+                    };
+                    match is_rollback && own_target::may_roll_back(state, &seen.0, point, worker) {
+                        true => Work::Rollback(RollbackJob {
+                            restore,
+                            safety_point: None,
+                        }),
+                        false => Work::RestoreMachine(restore),
+                    }
+                }
                 None => Work::Restore(RestoreJob { point, host, target }),
             };
             Ok::<_, Refused>((vault_of_point(state, point)?, work))

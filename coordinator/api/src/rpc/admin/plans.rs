@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use tresor_coordinator_leader::presence::LastHeartbeat;
+use tresor_coordinator_state::work::{MachineRestoreJob, RollbackJob};
 use tresor_coordinator_view::convert;
 use tresor_coordinator_view::error::{found, shown};
+use tresor_coordinator_view::own_target;
 use tresor_proto::v1;
 
 use super::jobs::{restore_target, restore_worker, vault_of_point};
@@ -22,7 +24,7 @@ impl Services {
         caller: &Caller,
         mut message: v1::StartRestoreRequest,
     ) -> Answer<v1::RestorePlan> {
-        self.settle(caller, &mut message).await?;
+        let is_rollback = self.settle_rollback(caller, &mut message).await?;
         let named = message.point.clone();
         let target = restore_target(&message)?;
         let machine = message.machine.clone();
@@ -43,7 +45,28 @@ impl Services {
                 let id = vault_of_point(state, point)?;
                 self.check_unlocked(state, id)?;
                 let vault = found(state.vaults().get(&id), "vault", id)?;
-                let restore = target.message(state, point);
+                let host = convert::worker_name(state, worker);
+                let restore = match machine.clone() {
+                    Some(machine) if is_rollback && own_target::may_roll_back(state, presence, point, worker) => {
+                        let (host, target, machine) = (
+                            host.clone(),
+                            target.clone(),
+                            tresor_coordinator_view::machine::target(machine),
+                        );
+                        let restore = MachineRestoreJob {
+                            point,
+                            host,
+                            target,
+                            machine,
+                        };
+                        RollbackJob {
+                            restore,
+                            safety_point: None,
+                        }
+                        .message(state, id)
+                    }
+                    _ => target.message(state, point),
+                };
                 let restore = restore.map_err(|_| Refused::missing("point", &message.point))?;
                 let look = v1::Look {
                     restore: Some(v1::RestoreWork { machine, ..restore }),
@@ -51,7 +74,6 @@ impl Services {
                     start_now: message.start_now,
                     ..Default::default()
                 };
-                let host = convert::worker_name(state, worker);
                 Ok((worker, host, look, vault.spec.key.clone(), id))
             })
             .await?;

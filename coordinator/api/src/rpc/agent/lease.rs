@@ -36,7 +36,9 @@ pub fn message(state: &State, job_id: JobId, epoch: Epoch, lease_ms: u64) -> Res
         session,
     })?;
     let parents = match job.spec.work.items() {
-        [] if job.spec.work.site().is_none() || !job.spec.work.writes_packs() => None,
+        [] if job.spec.work.site().is_none() && job.spec.work.rollback().is_none() || !job.spec.work.writes_packs() => {
+            None
+        }
         _ => Some(state.parents_in(attempt.session, &job.spec.work)),
     };
     let told = vault_message(state, job.spec.vault, vault);

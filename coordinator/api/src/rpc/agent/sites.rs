@@ -8,6 +8,8 @@ use tresor_coordinator_state::site::{
     HostResult, MachineResult, PrimaryReport, Record, SiteObservation, SiteResult, SiteTask, StandbyReport,
     StartFindings, StoreView,
 };
+use tresor_coordinator_state::start_plans::StartPlan;
+use tresor_coordinator_state::tagged::Tagged;
 use tresor_coordinator_state::work::SiteJob;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, VaultId, WorkerId};
@@ -20,6 +22,8 @@ use super::{AgentService, own_attempt};
 const LINES_MAX: usize = 16;
 /// The most VMs whose findings share a log entry.
 const VMS_AN_ENTRY: usize = 32;
+/// The changed devices of one VM that the log keeps.
+const DEVICES_MAX: usize = 64;
 
 impl AgentService {
     /// Logs what is new in a task's findings. That precedes the job's end, so no leader sees a finished check without them.
@@ -32,11 +36,11 @@ impl AgentService {
         let news = self.services.handle.read(|state| {
             let spec = &own_attempt(state, worker, job, epoch).ok()?.0.spec;
             let mut found = of_machines(spec.work.site()?, report);
+            let plans = start_plans(state, spec.vault, spec.work.site()?, report);
             found.extend(of_other_site(state, spec.vault, report));
             found.retain(|observation| state.is_site_news(spec.vault, observation));
-            Some(Vec::from_iter(
-                found.into_iter().map(|found| Observation::Site(spec.vault, found)),
-            ))
+            let found = found.into_iter().map(|found| Observation::Site(spec.vault, found));
+            Some(Vec::from_iter(found.chain(plans)))
         });
         for observation in news.unwrap_or_default() {
             self.observe(observation).await?;
@@ -68,6 +72,29 @@ fn of_machines(job: &SiteJob, report: &v1::SiteReport) -> Vec<SiteObservation> {
         found.extend((!obstacles.is_empty()).then_some(SiteObservation::Obstacles(obstacles)));
     }
     found
+}
+
+/// The plans of a report that the log does not have yet.
+fn start_plans(state: &State, vault: VaultId, job: &SiteJob, report: &v1::SiteReport) -> Vec<Observation> {
+    let device = |device: &v1::DevicePlan| v1::DevicePlan {
+        device: line(&device.device),
+        fate: line(&device.fate),
+        detail: line(&device.detail),
+    };
+    let plan_of = |vm: &v1::SiteMachineReport| {
+        let (item, found) = (ItemId::from_slice(&vm.item).ok()?, vm.start_plan.as_ref()?);
+        let plan = StartPlan {
+            host: job.host.clone(),
+            devices: found.devices.iter().take(DEVICES_MAX).map(device).collect(),
+            demoted_volumes: lines(&found.demoted_volumes),
+        };
+        (state.has_damage_tables() && state.start_plan(item) != Some(&plan)).then_some((item, Tagged(plan)))
+    };
+    let plans = Vec::from_iter(report.machines.iter().filter_map(plan_of));
+    let entries = plans.chunks(VMS_AN_ENTRY / 4);
+    entries
+        .map(|plans| Observation::StartPlans(vault, plans.to_vec()))
+        .collect()
 }
 
 fn of_other_site(state: &State, vault: VaultId, report: &v1::SiteReport) -> Option<SiteObservation> {

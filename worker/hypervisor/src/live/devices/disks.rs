@@ -2,10 +2,14 @@
 
 use std::path::Path;
 
-use tresor_worker_hypervisor::live::definition::{IMAGE, target};
-use tresor_worker_hypervisor::live::xml::Element;
+use tresor_vocabulary::disk_record::STAND_IN;
 
-use super::{Adapter, Saved, replace_parts};
+use crate::live::definition::{IMAGE, target};
+use crate::live::xml::Element;
+
+use super::replace_parts;
+use super::saved::Saved;
+use super::site::Adapter;
 
 fn source<'d>(disk: &'d Element, name: &str) -> Option<&'d str> {
     disk.child("source")?.attribute(name)
@@ -18,8 +22,23 @@ fn image(disk: &Element) -> Option<&str> {
         .find_map(|name| source(disk, name))
 }
 
-fn is_drive(disk: &Element) -> bool {
+pub(super) fn is_drive(disk: &Element) -> bool {
     matches!(disk.attribute("device"), Some("cdrom" | "floppy"))
+}
+
+/// ◆ Away from its own definition, a VM gets only a file that it does not write, or that is meant to be shared.
+pub(super) fn is_shared_file(disk: &Element, exists: fn(&str) -> bool) -> bool {
+    let is_harmless = ["readonly", "shareable", "transient"]
+        .iter()
+        .any(|flag| disk.child(flag).is_some());
+    let needs_secret = disk.child("encryption").or(disk.at("source/encryption")).is_some();
+    is_harmless && !needs_secret && source(disk, "file").is_some_and(exists)
+}
+
+/// Whether a failover has made this disk for an excluded one. The next failover makes a new one, because its data are stale by then.
+fn is_stand_in(disk: &Element) -> bool {
+    let parts = source(disk, "file").and_then(|path| path.rsplit_once('/'));
+    parts.is_some_and(|(folder, name)| name.starts_with(STAND_IN) && folder.contains(".tresor-"))
 }
 
 fn lack(disk: &Element) -> String {
@@ -29,7 +48,7 @@ fn lack(disk: &Element) -> String {
 }
 
 /// Gives up a returning disk's name, address, alias or boot order, if people have given that to another device meanwhile.
-fn avoid_conflicts(disk: &mut Element, devices: &[Element]) {
+pub(super) fn avoid_conflicts(disk: &mut Element, devices: &[Element]) {
     let bus = |disk: &Element| {
         disk.child("target")
             .and_then(|target| target.attribute("bus"))
@@ -68,27 +87,30 @@ impl Adapter<'_> {
         let sources = self.take_own("source");
         self.adapted.kept.extend(sources.into_iter().map(|saved| saved.part));
         for (position, disk) in devices.iter().enumerate().filter(|(_, device)| device.name == "disk") {
-            if self.arrival.disks.contains(&target(disk)) {
+            if self.arrival.disks.iter().any(|name| name == target(disk)) {
                 self.save_source(position, disk);
+            } else if let Some(warning) = self.empty_warning(disk).filter(|_| is_stand_in(disk)) {
+                self.adapted.findings.lacks.push(warning);
             } else if let Some(image) = image(disk) {
-                if self.is_local && self.has_own_image(disk) {
+                if self.arrival.is_local && self.has_own_image(disk) {
                     self.adapted.kept.push(disk.clone());
-                } else if self.has_same_file(disk) {
+                } else if is_shared_file(disk, self.exists) {
                     self.adapted.kept.push(disk.clone());
                     let warning = format!(
                         "disk {} uses this host's {image}, which is not replicated",
                         target(disk)
                     );
-                    self.adapted.warnings.push(warning);
+                    self.adapted.findings.warnings.push(warning);
                 } else {
                     self.adapted
+                        .findings
                         .lacks
                         .push(self.empty_warning(disk).unwrap_or_else(|| lack(disk)));
                     self.save(position, disk);
                 }
             }
         }
-        for saved in own {
+        for saved in own.into_iter().filter(|saved| !is_stand_in(&saved.part)) {
             self.give_back(saved, devices);
         }
     }
@@ -118,7 +140,7 @@ impl Adapter<'_> {
             .retain(|(name, _)| matches!(name.as_str(), "file" | "startupPolicy"));
         let is_plain = source.attributes.len() == 1 && source.nodes.is_empty();
         if !is_plain && source.elements().all(|part| part.name == "seclabel") {
-            match self.is_local {
+            match self.arrival.is_local {
                 true => self.adapted.kept.push(source),
                 false => self.save(position, &source),
             }
@@ -129,16 +151,7 @@ impl Adapter<'_> {
     fn has_own_image(&self, disk: &Element) -> bool {
         let is_of_host = source(disk, "dev").is_some_and(|path| Path::new(path).parent() == Some(Path::new("/dev")));
         let path = ["file", "dev", "dir"].iter().find_map(|name| source(disk, name));
-        path.is_none_or(self.arrival.exists) && (self.arrival.is_former_host || !is_of_host)
-    }
-
-    /// ◆ At another site, a VM gets only a file that it does not write, or that is meant to be shared.
-    fn has_same_file(&self, disk: &Element) -> bool {
-        let is_harmless = ["readonly", "shareable", "transient"]
-            .iter()
-            .any(|flag| disk.child(flag).is_some());
-        let needs_secret = disk.child("encryption").or(disk.at("source/encryption")).is_some();
-        is_harmless && !needs_secret && source(disk, "file").is_some_and(self.arrival.exists)
+        path.is_none_or(self.exists) && (self.arrival.is_former_host || !is_of_host)
     }
 
     fn give_back(&mut self, mut saved: Saved, devices: &mut Vec<Element>) {
@@ -160,7 +173,7 @@ impl Adapter<'_> {
             return;
         }
         if !self.has_own_image(&saved.part) {
-            self.adapted.lacks.push(lack(&saved.part));
+            self.adapted.findings.lacks.push(lack(&saved.part));
             return self.saved.push(saved);
         }
         // ◆ An excluded disk takes its place back from the empty one that the VM had at the other site.
@@ -168,7 +181,7 @@ impl Adapter<'_> {
             other.name == "disk" && target(other) == target(&saved.part) && !self.adapted.kept.contains(other)
         };
         if let Some((warning, at)) = self.empty_warning(&saved.part).zip(devices.iter().position(stands_in)) {
-            self.adapted.lacks.retain(|lack| *lack != warning);
+            self.adapted.findings.lacks.retain(|lack| *lack != warning);
             devices.remove(at);
             saved.position = at;
         }

@@ -1,16 +1,16 @@
-//! The files, directories and devices of the host without which libvirt cannot start a VM.
+//! What a VM needs from its host: files, directories and devices, and resources that no other VM may have.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use tresor_worker_hypervisor::live::definition::BOOT_FILES;
-use tresor_worker_hypervisor::live::xml::Element;
+use crate::live::definition::BOOT_FILES;
+use crate::live::xml::Element;
 
 /// libvirt makes the directories below these by itself.
 const OF_LIBVIRT: [&str; 3] = ["/var/lib/libvirt/qemu", "/run/libvirt", "/var/run/libvirt"];
 
 /// Each needed path, with the element that needs it. Disks are left out.
-pub(crate) fn needed(definition: &Element) -> BTreeMap<PathBuf, &str> {
+pub fn paths(definition: &Element) -> BTreeMap<PathBuf, &str> {
     let mut all = BTreeMap::new();
     for file in BOOT_FILES.iter().filter_map(|path| definition.at(path)) {
         all.insert(PathBuf::from(file.text()), file.name.as_str());
@@ -22,6 +22,38 @@ pub(crate) fn needed(definition: &Element) -> BTreeMap<PathBuf, &str> {
     }
     all.retain(|path, _| path.is_absolute() && !OF_LIBVIRT.iter().any(|own| path.starts_with(own)));
     all
+}
+
+/// The resources that only one running VM of a host can have.
+pub fn exclusive(definition: &Element) -> Vec<String> {
+    let of_device = |device: &Element| {
+        let value = |path, name| device.at(path)?.attribute(name);
+        Some(match device.name.as_str() {
+            "graphics" if device.attribute("autoport") != Some("yes") => {
+                format!("port {}", device.attribute("port").filter(|port| *port != "-1")?)
+            }
+            "serial" if value("source", "mode") == Some("bind") => format!("port {}", value("source", "service")?),
+            "vsock" if value("cid", "auto") != Some("yes") => format!("vsock address {}", value("cid", "address")?),
+            "interface" => format!("interface {}", tap(device)?),
+            "hostdev" => host_device(device)?.display().to_string(),
+            _ => return None,
+        })
+    };
+    let devices = definition.children("devices").flat_map(Element::elements);
+    devices.filter_map(of_device).collect()
+}
+
+/// The name of the interface that libvirt must create for a card.
+pub fn tap(card: &Element) -> Option<&str> {
+    let target = card
+        .child("target")
+        .filter(|target| target.attribute("managed") != Some("no"))?;
+    let is_chosen_anew = |name: &str| {
+        ["vnet", "vif", "macvtap", "macvlan"]
+            .iter()
+            .any(|start| name.starts_with(start))
+    };
+    target.attribute("dev").filter(|name| !is_chosen_anew(name))
 }
 
 fn of_device(device: &Element) -> Vec<Option<PathBuf>> {

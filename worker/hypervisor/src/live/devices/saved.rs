@@ -2,7 +2,7 @@
 //!
 //! So it travels with every point, and returns also to another host or to a rebuilt site.
 
-use tresor_worker_hypervisor::live::xml::{Element, Node};
+use crate::live::xml::{Element, Node};
 
 const ROOT: &str = "tresor-site:saved";
 /// libvirt keeps one element of metadata for each namespace.

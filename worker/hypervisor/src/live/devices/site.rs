@@ -1,62 +1,67 @@
 //! Adapts a VM's devices to this site, so that a round trip gives them back. Pure.
 //!
 //! The point's definition is the base, because it has what people changed. Only what this site cannot offer is taken out and `saved`.
-//! The preflight and the start both use the result.
 
-mod cards;
-mod disks;
-pub(crate) mod host_paths;
-mod saved;
-pub(crate) mod streaming;
+use tresor_proto::v1::{NetworkMapping, SiteWork};
 
-use tresor_proto::v1::SiteWork;
-use tresor_worker_hypervisor::live::excluded::ExcludedDisk;
-use tresor_worker_hypervisor::live::xml::{Element, Node};
+use super::saved::{self, Saved};
+use super::{Adapted, Sources, streaming};
+use crate::live::excluded::ExcludedDisk;
+use crate::live::host_resources::Network;
+use crate::live::xml::{Element, Node};
 
-use saved::Saved;
-
-/// What is known about the point and the host.
-pub(crate) struct Arrival<'a> {
-    pub(crate) work: &'a SiteWork,
-    /// The point's term, and the targets of its disks.
-    pub(crate) term: u64,
-    pub(crate) disks: Vec<&'a str>,
-    pub(crate) excluded: Vec<ExcludedDisk>,
-    /// The host's networks and interfaces.
-    pub(crate) networks: Vec<String>,
-    /// The VM has run on this very host before.
-    pub(crate) is_former_host: bool,
-    pub(crate) exists: fn(&str) -> bool,
-}
-
+/// What is known about the plan, the point and the host.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Adapted {
-    pub(crate) definition: Element,
-    /// The cards and disks that suit this host. A restore disconnects or drops all others that the point does not have.
-    pub(crate) kept: Vec<Element>,
-    /// One sentence for each of those others.
-    pub(crate) lacks: Vec<String>,
-    pub(crate) warnings: Vec<String>,
-}
-
-struct Adapter<'a> {
-    arrival: &'a Arrival<'a>,
+pub struct Arrival {
+    /// A coordinator of a released version names no sites.
+    pub site: String,
+    pub other_site: String,
     /// This site has made the point.
-    is_local: bool,
-    saved: Vec<Saved>,
-    adapted: Adapted,
+    pub is_local: bool,
+    pub mappings: Vec<NetworkMapping>,
+    /// The targets of the point's disks, and of those among them that were no files.
+    pub disks: Vec<String>,
+    pub volumes: Vec<String>,
+    pub excluded: Vec<ExcludedDisk>,
+    pub networks: Vec<Network>,
+    /// The VM has run on this very host before.
+    pub is_former_host: bool,
 }
 
-pub(crate) fn adapt(mut definition: Element, arrival: &Arrival<'_>) -> Adapted {
-    let work = arrival.work;
+impl Arrival {
+    /// What a job says about a point of `term`.
+    pub fn of(work: &SiteWork, term: u64) -> Self {
+        Self {
+            site: work.site.clone(),
+            other_site: work.other_site.clone(),
+            // Each site has every second term.
+            is_local: match term {
+                0 => work.was_first_primary,
+                term => (term % 2 == work.term % 2) != work.standby,
+            },
+            mappings: work.networks.clone(),
+            ..Self::default()
+        }
+    }
+}
+
+pub(super) struct Adapter<'a> {
+    pub(super) arrival: &'a Arrival,
+    pub(super) exists: fn(&str) -> bool,
+    pub(super) saved: Vec<Saved>,
+    pub(super) adapted: Adapted,
+}
+
+pub(super) fn adapt(
+    mut definition: Element,
+    arrival: &Arrival,
+    exists: fn(&str) -> bool,
+    sources: &Sources,
+) -> Adapted {
     streaming::restore_policies(&mut definition);
     let mut adapter = Adapter {
         arrival,
-        // Each site has every second term.
-        is_local: match arrival.term {
-            0 => work.was_first_primary,
-            term => (term % 2 == work.term % 2) != work.standby,
-        },
+        exists,
         saved: saved::take(&mut definition),
         adapted: Adapted::default(),
     };
@@ -66,6 +71,7 @@ pub(crate) fn adapt(mut definition: Element, arrival: &Arrival<'_>) -> Adapted {
         adapter.adapt_disks(&mut devices);
         all.nodes = devices.into_iter().map(Node::Element).collect();
     }
+    adapter.note_volumes(sources);
     saved::put(&mut definition, adapter.saved);
     Adapted {
         definition,
@@ -74,10 +80,14 @@ pub(crate) fn adapt(mut definition: Element, arrival: &Arrival<'_>) -> Adapted {
 }
 
 impl Adapter<'_> {
-    /// Saves a part for the site that has made the point. A coordinator of a released version names no sites.
-    fn save(&mut self, position: usize, part: &Element) {
-        let work = self.arrival.work;
-        let site = if self.is_local { &work.site } else { &work.other_site };
+    /// Saves a part for the site that has made the point.
+    pub(super) fn save(&mut self, position: usize, part: &Element) {
+        let arrival = self.arrival;
+        let site = if arrival.is_local {
+            &arrival.site
+        } else {
+            &arrival.other_site
+        };
         if !site.is_empty() {
             let (site, part) = (site.clone(), part.clone());
             self.saved.push(Saved { site, position, part });
@@ -85,23 +95,26 @@ impl Adapter<'_> {
     }
 
     /// Takes out the parts of one kind that were saved for this site.
-    fn take_own(&mut self, kind: &str) -> Vec<Saved> {
-        let site = &self.arrival.work.site;
-        let is_own = |saved: &mut Saved| saved.site == *site && saved.part.name == kind;
+    pub(super) fn take_own(&mut self, kind: &str) -> Vec<Saved> {
+        let is_own = |saved: &mut Saved| saved.site == self.arrival.site && saved.part.name == kind;
         self.saved.extract_if(.., is_own).collect()
     }
-}
 
-/// Replaces the type of a device, and those of its children that `is_chosen` names.
-fn replace_parts(device: &mut Element, from: &Element, is_chosen: impl Fn(&str) -> bool) {
-    device.set("type", from.attribute("type").unwrap_or_default());
-    device
-        .nodes
-        .retain(|node| !matches!(node, Node::Element(part) if is_chosen(&part.name)));
-    let parts = from.elements().filter(|part| is_chosen(&part.name));
-    device.nodes.extend(parts.cloned().map(Node::Element));
+    /// A disk that leaves its volume for a file is still known as a volume when it returns.
+    fn note_volumes(&mut self, sources: &Sources) {
+        let (arrival, earlier) = (self.arrival, self.take_own("volume"));
+        let was_one = |disk: &String| earlier.iter().any(|saved| saved.part.attribute("disk") == Some(disk));
+        let volumes = arrival
+            .disks
+            .iter()
+            .filter(|disk| arrival.volumes.contains(disk) || was_one(disk));
+        self.adapted.findings.volumes = volumes.cloned().collect();
+        for disk in arrival
+            .volumes
+            .iter()
+            .filter(|disk| !arrival.is_local && !sources.contains_key(*disk))
+        {
+            self.save(0, &Element::new("volume").with("disk", disk));
+        }
+    }
 }
-
-#[cfg(test)]
-#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-mod tests;

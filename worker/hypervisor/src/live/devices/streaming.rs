@@ -1,7 +1,7 @@
 //! A VM that streams its disks from the store pauses at I/O errors. This gives it its own error policies back afterwards.
 
-use tresor_worker_hypervisor::live::definition::target;
-use tresor_worker_hypervisor::live::xml::Element;
+use crate::live::definition::target;
+use crate::live::xml::Element;
 
 use super::saved::{self, Saved};
 
@@ -9,7 +9,7 @@ const POLICY: &str = "policy";
 const ATTRIBUTES: [&str; 2] = ["error_policy", "rerror_policy"];
 
 /// Saves the error policies of the disks with these targets.
-pub(crate) fn save_policies(definition: &mut Element, targets: &[&str]) {
+pub fn save_policies(definition: &mut Element, targets: &[&str]) {
     let mut all = saved::take(definition);
     let disks = definition
         .children("devices")
@@ -32,7 +32,7 @@ pub(crate) fn save_policies(definition: &mut Element, targets: &[&str]) {
 }
 
 /// Returns whether the definition has changed. A policy that people have changed stays.
-pub(crate) fn restore_policies(definition: &mut Element) -> bool {
+pub fn restore_policies(definition: &mut Element) -> bool {
     let (policies, others): (Vec<_>, Vec<_>) = saved::take(definition)
         .into_iter()
         .partition(|saved| saved.part.name == POLICY);

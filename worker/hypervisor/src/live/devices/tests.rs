@@ -1,8 +1,9 @@
 use std::collections::BTreeMap;
 
-use tresor_proto::v1::{HostNetwork, NetworkMapping};
-use tresor_worker_hypervisor::live::definition::{RestoredVmSpec, renew_keeping};
-use tresor_worker_hypervisor::live::instant_restore::definition::stand;
+use crate::live::excluded::ExcludedDisk;
+use crate::live::host_resources::Network;
+use crate::live::instant_restore::definition::stand;
+use tresor_proto::v1::{HostNetwork, NetworkMapping, SiteWork};
 
 use super::*;
 
@@ -23,7 +24,30 @@ fn vm(devices: &str) -> Element {
 }
 
 /// Starts a point of `term` at a site. Returns the definition that libvirt gets, and what the VM lacks.
-fn arrive(definition: &Element, site: &str, term: u64, change: impl Fn(&mut Arrival<'_>)) -> (Element, Vec<String>) {
+fn arrive(definition: &Element, site: &str, term: u64, change: impl Fn(&mut Arrival)) -> (Element, Vec<String>) {
+    let plan = plan_at(definition, site, term, change);
+    (plan.definition, plan.findings.lacks)
+}
+
+fn spec<'a>(folder: &str, disks: &[String], networks: &'a BTreeMap<String, String>) -> RestoredVmSpec<'a> {
+    let image = |disk: &String| (disk.clone(), (format!("/{folder}/{disk}").into(), "qcow2"));
+    RestoredVmSpec {
+        name: "db",
+        machine: UUID.parse().unwrap(),
+        same_identity: true,
+        networks,
+        disks: disks.iter().map(image).collect(),
+        variables: None,
+        firmware: None,
+        tpm_file: None,
+        exists: match folder {
+            "a" => |_| true,
+            _ => |path| !path.starts_with("/a/"),
+        },
+    }
+}
+
+fn plan_at(definition: &Element, site: &str, term: u64, change: impl Fn(&mut Arrival)) -> Plan {
     let network = |kind: &str, name: &str, vlan| {
         let (kind, name) = (kind.into(), name.into());
         Some(HostNetwork {
@@ -46,36 +70,28 @@ fn arrive(definition: &Element, site: &str, term: u64, change: impl Fn(&mut Arri
         ..Default::default()
     };
     let mut arrival = Arrival {
-        excluded: Vec::new(),
-        work: &work,
-        term,
-        disks: vec!["vda"],
-        networks: vec![String::from("br0")],
+        disks: vec![String::from("vda")],
+        networks: vec![Network::interface("br0")],
         is_former_host: is_a,
-        exists: if is_a {
-            |_| true
-        } else {
-            |path| !path.starts_with("/a/")
-        },
+        ..Arrival::of(&work, term)
     };
     change(&mut arrival);
-    let adapted = adapt(definition.clone(), &arrival);
-    let image = |disk: &&str| ((*disk).to_owned(), (format!("/{site}/{disk}").into(), "qcow2"));
-    let spec = RestoredVmSpec {
-        name: "db",
-        machine: UUID.parse().unwrap(),
-        same_identity: true,
-        networks: &BTreeMap::new(),
-        disks: arrival.disks.iter().map(image).collect(),
-        variables: None,
-        firmware: None,
-        tpm_file: None,
-        exists: arrival.exists,
+    let networks = BTreeMap::new();
+    let mut spec = spec(site, &arrival.disks, &networks);
+    let empty = |disk: &ExcludedDisk| {
+        (
+            disk.name.clone(),
+            (format!("/{site}/db.tresor-1/empty-1.qcow2").into(), "qcow2"),
+        )
     };
-    (
-        renew_keeping(&adapted.definition, &spec, &adapted.kept).0,
-        adapted.lacks,
-    )
+    spec.disks.extend(arrival.excluded.iter().map(empty));
+    plan(definition, &Destination::Site(arrival), &spec, &Sources::new())
+}
+
+/// The devices that a plan does not leave the same.
+fn changes(plan: &Plan) -> Vec<String> {
+    let changed = plan.devices.iter().filter(|device| device.fate != "same");
+    Vec::from_iter(changed.map(|DevicePlan { device, fate, detail }| format!("{device} {fate}: {detail}")))
 }
 
 /// libvirt gives the children of each device its own order.
@@ -133,7 +149,7 @@ fn what_people_changed_at_the_other_site_comes_along() {
     let nodes = &mut there.child_mut("devices").unwrap().nodes;
     nodes.retain(|node| !format!("{node:?}").contains("m3"));
 
-    let back = arrive(&there, "a", 3, |arrival| arrival.disks.push("vdb"))
+    let back = arrive(&there, "a", 3, |arrival| arrival.disks.push("vdb".into()))
         .0
         .to_string();
     for kept in ["virtio", "filterref", "/a/vdb", "/a/ro", "dev='vde'"] {
@@ -177,9 +193,135 @@ fn a_start_needs_the_directories_of_its_logs_and_its_host_devices() {
 <channel type='unix'><source mode='bind' path='/var/lib/libvirt/qemu/channel/target/1/agent'/></channel>
 <filesystem type='mount'><source dir='/srv/share'/><target dir='/in/guest'/></filesystem>
 <hostdev type='pci'><source><address domain='0x0000' bus='0x3b' slot='0x00' function='0x1'/></source></hostdev>");
-    let needed = host_paths::needed(&definition);
+    let needed = host_needs::paths(&definition);
     assert_eq!(
         Vec::from_iter(needed.keys().map(|path| path.to_str().unwrap())),
         ["/srv/share", "/sys/bus/pci/devices/0000:3b:00.1", "/var/log/consoles"]
     );
+}
+
+#[test]
+fn a_plan_names_each_device_that_differs() {
+    assert_eq!(
+        changes(&plan_at(&vm(DEVICES), "b", 0, |_| {})),
+        [
+            "disk vda mapped: /b/vda",
+            "disk vdb dropped: neither the point nor this host has /a/ro",
+            "disk vdc dropped: neither the point nor this host has /dev/sdq",
+            "drive sda dropped: neither the point nor this host has /a/iso",
+            "card m1 mapped: network shop",
+            "card m2 dropped: no mapping has bridge br0",
+            "card m3 dropped: no mapping has its network",
+        ]
+    );
+    assert_eq!(changes(&plan_at(&vm(DEVICES), "a", 0, |_| {})), [""; 0]);
+}
+
+#[test]
+fn the_same_vm_keeps_what_its_host_has_and_a_clone_gets_no_network() {
+    let newer = "<disk type='file' device='disk'><source file='/a/newer'/><target dev='vde'/></disk>";
+    let host = SameVm {
+        networks: vec![Network::interface("br0")],
+        present: Some(vm(&format!("{DEVICES}{newer}"))),
+        excluded: Vec::new(),
+    };
+    let networks = BTreeMap::new();
+    let spec = spec("new", &[String::from("vda")], &networks);
+    let changes = |destination| changes(&plan(&vm(DEVICES), &destination, &spec, &Sources::new()));
+    assert_eq!(
+        changes(Destination::SameVm(host.clone())),
+        ["disk vda mapped: /new/vda", "disk vde mapped: /a/newer"]
+    );
+    // On another host, the name of a device may mean another disk.
+    let elsewhere = changes(Destination::SameVm(SameVm { present: None, ..host })).join("\n");
+    assert!(
+        elsewhere.contains("vdc dropped") && !elsewhere.contains("card"),
+        "{elsewhere}"
+    );
+    assert_eq!(
+        changes(Destination::Isolated)
+            .concat()
+            .matches("a clone gets no network")
+            .count(),
+        3
+    );
+}
+
+#[test]
+fn a_mapping_keeps_a_port_group_and_a_trunk_or_is_a_problem() {
+    let card = |inside: &str| {
+        vm(&format!(
+            "<interface type='network'><mac address='m1'/>{inside}</interface>"
+        ))
+    };
+    let side = |portgroup: &str, vlan| {
+        Some(HostNetwork {
+            kind: "network".into(),
+            name: "prod".into(),
+            vlan,
+            portgroup: portgroup.into(),
+        })
+    };
+    let arrive = |definition: &Element, groups: &[&str], mappings: &[(&str, u32, &str, u32)]| {
+        let plan = plan_at(definition, "b", 0, |arrival| {
+            let portgroups = groups.iter().map(ToString::to_string).collect();
+            arrival.networks = vec![Network {
+                name: "prod".into(),
+                is_active: true,
+                portgroups,
+                ..Network::default()
+            }];
+            let pair = |&(from, old, to, new): &_| NetworkMapping {
+                there: side(from, old),
+                here: side(to, new),
+            };
+            arrival.mappings = mappings.iter().map(pair).collect();
+        });
+        (changes(&plan).concat(), plan.findings.problems.concat())
+    };
+    let (dmz, plain) = (card("<source network='prod' portgroup='dmz'/>"), ("", 0, "", 0));
+    assert_eq!(arrive(&dmz, &["office", "dmz"], &[plain]), Default::default());
+    assert!(
+        arrive(&dmz, &["office"], &[plain])
+            .1
+            .contains("port group dmz, which network prod lacks")
+    );
+    assert_eq!(
+        arrive(&dmz, &["outer"], &[plain, ("dmz", 0, "outer", 0)]),
+        ("card m1 mapped: network prod, port group outer".into(), String::new())
+    );
+    let trunk = card("<source network='prod'/><vlan trunk='yes'><tag id='10'/><tag id='20'/></vlan>");
+    assert_eq!(arrive(&trunk, &[], &[("", 10, "", 10)]), Default::default());
+    assert!(arrive(&trunk, &[], &[("", 10, "", 30)]).1.contains("VLAN trunk"));
+}
+
+#[test]
+fn each_failover_gives_an_excluded_disk_a_new_empty_one() {
+    let own = vm(&format!(
+        "{DEVICES}<disk type='file' device='disk'><source file='/a/scratch'/><target dev='vdx'/></disk>"
+    ));
+    let exclude = |arrival: &mut Arrival| {
+        arrival.excluded = vec![ExcludedDisk {
+            name: "vdx".into(),
+            position: 1,
+            size: 1 << 20,
+            sector_size: None,
+        }];
+    };
+    let there = arrive(&own, "b", 0, exclude).0;
+    let (back, lacks) = arrive(&there, "a", 3, exclude);
+    assert!(
+        lacks.is_empty() && !back.to_string().contains("empty-1"),
+        "{lacks:?} {back}"
+    );
+    let again = plan_at(&back, "b", 2, exclude);
+    assert!(changes(&again).contains(&"disk vdx mapped: an empty disk".into()));
+}
+
+#[test]
+fn a_disk_that_has_left_its_volume_is_known_as_one_on_its_way_back() {
+    let there = plan_at(&vm(DEVICES), "b", 0, |arrival| arrival.volumes = vec!["vda".into()]);
+    let back = plan_at(&there.definition, "a", 3, |_| {});
+    assert_eq!([there.findings.volumes, back.findings.volumes], [["vda"]; 2]);
+    assert!(plan_at(&back.definition, "b", 2, |_| {}).findings.volumes.is_empty());
 }

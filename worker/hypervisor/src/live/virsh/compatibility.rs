@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{Element, RequestFiles, Virsh};
+use super::{Element, Network, RequestFiles, Virsh};
 
 pub(super) async fn check(virsh: &Virsh, domain: &Element) -> Vec<String> {
     let os = |name| domain.at("os/type").and_then(|os| os.attribute(name));
@@ -76,19 +76,19 @@ pub(super) async fn check(virsh: &Virsh, domain: &Element) -> Vec<String> {
             problems.push(format!("the host's QEMU has no {} of type {kind}", device.name));
         }
     }
-    let networks = networks(virsh).await;
+    let networks = virsh.list_networks().await;
     for source in domain
         .children("devices")
         .flat_map(|devices| devices.children("interface"))
         .filter_map(|card| card.child("source"))
     {
         match (source.attribute("network"), source.attribute("bridge")) {
-            (Some(name), _) if networks.iter().all(|known| known != name) => {
+            (Some(name), _) if !Network::find(&networks, "network", name).is_some_and(|known| known.is_active) => {
                 problems.push(format!("libvirt has no active network {name}"));
             }
             (None, Some(name))
                 if !Path::new("/sys/class/net").join(name).exists()
-                    && interfaces().iter().all(|known| known != name) =>
+                    && Network::find(&networks, "bridge", name).is_none() =>
             {
                 problems.push(format!("the host has no bridge {name}"));
             }
@@ -96,22 +96,4 @@ pub(super) async fn check(virsh: &Virsh, domain: &Element) -> Vec<String> {
         }
     }
     problems
-}
-
-pub(super) async fn networks(virsh: &Virsh) -> Vec<String> {
-    let listed = virsh
-        .run("list the networks", &["net-list", "--name"], virsh.limits.call)
-        .await;
-    listed
-        .unwrap_or_default()
-        .lines()
-        .map(|name| name.trim().to_owned())
-        .collect()
-}
-
-/// `/sys` may show another network namespace.
-pub(super) fn interfaces() -> Vec<String> {
-    let table = std::fs::read_to_string("/proc/self/net/dev").unwrap_or_default();
-    let rows = table.lines().filter_map(|line| line.split_once(':'));
-    rows.map(|(name, _)| name.trim().to_owned()).collect()
 }

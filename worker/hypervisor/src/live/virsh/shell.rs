@@ -15,7 +15,7 @@ use tokio::process::{Child, Command};
 use tresor_vocabulary::ids::{hex, random_bytes};
 use tresor_worker_host::blocking::lock;
 
-const QUERIES: [&str; 11] = [
+const QUERIES: [&str; 16] = [
     "backup-dumpxml",
     "checkpoint-list",
     "domblkinfo",
@@ -25,8 +25,13 @@ const QUERIES: [&str; 11] = [
     "domstate",
     "dumpxml",
     "list",
+    "net-dumpxml",
+    "net-list",
+    "pool-dumpxml",
+    "pool-list",
     "secret-dumpxml",
     "secret-list",
+    "vol-path",
 ];
 const JOB_COMMANDS: [&str; 2] = ["backup-begin", "domjobabort"];
 const QMP: &str = "qemu-monitor-command";

@@ -2,7 +2,7 @@
 
 use tresor_vocabulary::ids::MachineId;
 
-use super::Virsh;
+use super::{Element, RequestFiles, Virsh};
 use crate::live::hypervisor::{Hypervisor as _, HypervisorError, VmRunState};
 
 /// A start may take this many times as long as another call. Hooks run first, and QEMU may preallocate the guest's memory.
@@ -20,5 +20,22 @@ impl Virsh {
             },
             started => started.map(drop),
         }
+    }
+
+    /// libvirt ends the VM when the connection of this `virsh` closes, also if it is killed.
+    pub(super) async fn start_and_end(&self, machine: MachineId, definition: &Element) -> Result<(), HypervisorError> {
+        let files = RequestFiles::new()?;
+        let words = [
+            "create",
+            &files.write("domain.xml", definition)?,
+            "--paused",
+            "--autodestroy",
+        ];
+        let started = self
+            .run("start a paused copy", &words, self.limits.call * START_FACTOR)
+            .await;
+        // This call returns only when the VM has released its ports and its memory. It fails if the VM is gone already.
+        let _ = self.destroy(machine).await;
+        started.map(drop)
     }
 }

@@ -1,0 +1,188 @@
+//! Rolls a stopped VM back. The first attempt makes a safety point of its disks, and the next one writes the differences into them.
+//!
+//! After any obstacle the VM gets new images instead, and its present ones stay.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tresor_proto::v1;
+use tresor_storage::manifest::Manifest;
+use tresor_storage::vault::VaultReader;
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::consistency::Consistency;
+use tresor_vocabulary::ids::PointId;
+use tresor_vocabulary::lineage::Lineage;
+use tresor_worker_hypervisor::live::rollback::{PresentState, Rollback, RollbackError};
+use tresor_worker_hypervisor::live::{LiveConfig, LiveError};
+use tresor_worker_pipeline::backup::BackupRequest;
+use tresor_worker_pipeline::control::manifests::read_logged;
+use tresor_worker_pipeline::home;
+use tresor_worker_pipeline::restore::Existing;
+
+use super::restore::{self, Targets};
+use super::{AttemptSuccess, site};
+use crate::agent::job::Job;
+use crate::agent::job_error::JobError;
+use crate::agent::port::RestoreWork;
+
+/// Why a VM gets new images.
+pub(in crate::agent) struct Obstacle(String);
+
+impl Obstacle {
+    pub(in crate::agent) fn warning(&self) -> String {
+        format!(
+            "the VM gets new images, and its present disks stay as they are: {}",
+            self.0
+        )
+    }
+}
+
+/// Separates an obstacle from an error that ends the job.
+fn judged<T>(result: Result<T, RollbackError>) -> Result<Result<T, Obstacle>, JobError> {
+    match result {
+        Ok(value) => Ok(Ok(value)),
+        Err(RollbackError::Obstacle(why)) => Ok(Err(Obstacle(why))),
+        Err(RollbackError::Refused(error)) => Err(error.into()),
+    }
+}
+
+/// Finds the VM's present disks. A dry run calls this, too.
+pub(in crate::agent) async fn prepare<'p>(
+    host: Option<&LiveConfig>,
+    (reader, point): (&VaultReader, &'p Manifest),
+    work: &RestoreWork,
+    asked: &v1::Rollback,
+) -> Result<Result<Rollback<'p>, Obstacle>, JobError> {
+    if !asked.obstacle.is_empty() {
+        return Ok(Err(Obstacle(format!(
+            "they cannot get a safety point, because {}",
+            asked.obstacle
+        ))));
+    }
+    if work.decrypt {
+        return Ok(Err(Obstacle(String::from("--decrypt changes the definition"))));
+    }
+    let config = host.cloned().ok_or(LiveError::Off)?.libvirt()?;
+    let name = work.machine.as_ref().map_or("", |machine| &machine.name);
+    judged(Box::pin(Rollback::prepare(config, (reader, point), name, &work.excluded_disks)).await)
+}
+
+/// The restore to new images. ◆ The usual directory may have the VM's present disks, and those have no safety point.
+pub(in crate::agent) fn to_new_images(work: &RestoreWork, suffix: &str) -> RestoreWork {
+    let mut work = work.clone();
+    if Path::new(&work.path).exists() {
+        work.path = format!("{}.{suffix}/", work.path.trim_end_matches('/'));
+    }
+    work
+}
+
+pub(super) async fn run(job: &Job, work: &RestoreWork, asked: &v1::Rollback) -> Result<AttemptSuccess, JobError> {
+    let warning = match Box::pin(roll_back(job, work, asked)).await? {
+        Ok(success) => return Ok(success),
+        Err(obstacle) => obstacle.warning(),
+    };
+    tracing::warn!("{warning}");
+    let work = to_new_images(work, &job.lease.id.job.to_string());
+    let mut success = Box::pin(restore::run(job, &work, false)).await?;
+    if let AttemptSuccess::Report {
+        report: Some(report), ..
+    } = &mut success
+    {
+        report.warnings.insert(0, warning);
+    }
+    Ok(success)
+}
+
+async fn roll_back(
+    job: &Job,
+    work: &RestoreWork,
+    asked: &v1::Rollback,
+) -> Result<Result<AttemptSuccess, Obstacle>, JobError> {
+    let (vault, reader, point) = Box::pin(restore::open(job, work)).await?;
+    let rollback = match job
+        .unless_stopped(prepare(job.machines.as_ref(), (&reader, &point), work, asked))
+        .await?
+    {
+        Ok(rollback) => rollback,
+        Err(obstacle) => return Ok(Err(obstacle)),
+    };
+    if asked.safety_point.is_empty() {
+        match job
+            .unless_stopped(async { judged(Box::pin(rollback.present_state(&reader)).await) })
+            .await?
+        {
+            // An earlier restore has left every disk unfinished.
+            Ok((disks, _)) if disks.is_empty() => {}
+            Ok(state) => return make_safety_point(job, work, asked, state).await,
+            Err(obstacle) => return Ok(Err(obstacle)),
+        }
+    }
+    let checked = async { judged(Box::pin(check_saved(&rollback, &reader, work, asked)).await) };
+    if let Err(obstacle) = job.unless_stopped(checked).await? {
+        return Ok(Err(obstacle));
+    }
+    rollback.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    job.unless_stopped(rollback.begin()).await?;
+    let targets = Targets::Paths(Existing::InPlace, &rollback.access);
+    let mut written = Box::pin(restore::write(
+        job,
+        (&vault, &reader, &point),
+        &rollback.placed,
+        targets,
+        false,
+    ))
+    .await?;
+    job.unless_stopped(rollback.finish()).await?;
+    written.report.warnings.extend(rollback.warnings.clone());
+    (written.report.devices, written.report.rolled_back) = (rollback.devices(), true);
+    Ok(Ok(written.into()))
+}
+
+async fn check_saved(
+    rollback: &Rollback<'_>,
+    reader: &Arc<VaultReader>,
+    work: &RestoreWork,
+    asked: &v1::Rollback,
+) -> Result<(), RollbackError> {
+    let (Ok(point), Ok(hash)) = (asked.safety_point[..].try_into(), asked.safety_manifest[..].try_into()) else {
+        return rollback.check_saved(reader, None).await;
+    };
+    let safety = read_logged(reader.vault(), work.item, PointId(point), &hash).await;
+    let safety = safety
+        .map_err(|error| RollbackError::Obstacle(format!("their safety point is unreadable: {}", chain(&error))))?;
+    rollback.check_saved(reader, Some(&safety)).await
+}
+
+async fn make_safety_point(
+    job: &Job,
+    work: &RestoreWork,
+    asked: &v1::Rollback,
+    (disks, files): PresentState,
+) -> Result<Result<AttemptSuccess, Obstacle>, JobError> {
+    let request = BackupRequest {
+        item: work.item,
+        item_name: asked.item_name.clone(),
+        point: PointId::random(),
+        disks,
+        files,
+        parent: None,
+        time: home::now(),
+        keep_until: None,
+        consistency: Consistency::Crash,
+        consistency_reason: String::from("these are the disks of a stopped VM before its rollback"),
+        allow_live: false,
+        effort: job.effort,
+        when_read: None,
+        lineage: Lineage {
+            term: asked.term,
+            ..Lineage::default()
+        },
+    };
+    match Box::pin(site::back_up_without_parent(job, request)).await {
+        Err(error) if !job.stop.token().is_cancelled() => Ok(Err(Obstacle(format!(
+            "their safety point has failed: {}",
+            chain(&error)
+        )))),
+        result => result.map(Ok),
+    }
+}
