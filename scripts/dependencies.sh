@@ -235,6 +235,7 @@ group_providers() {
     command_from ceph-mon
     command_from ceph-osd
     command_from rbd ceph-common
+    compgen -G '/usr/lib/*/libvirt/storage-backend/libvirt_storage_backend_rbd.so' >/dev/null || package libvirt-daemon-driver-storage-rbd
     command_from sshd openssh-server
     command_from fusermount3 fuse3
     perl_json

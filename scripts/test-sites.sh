@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs one story of site recovery with two real clusters and libvirt daemons. It uses only its own namespaces.
-# Usage, as root: test-sites.sh PROGRAM devices|pace|buckets. KEEP=folder keeps the files.
+# Usage, as root: test-sites.sh PROGRAM devices|pace|buckets|random. KEEP=folder keeps the files. SEED and VMS choose the random VMs.
 set -euo pipefail
 [ "${3:-}" = isolated ] || exec unshare --net --pid --fork --kill-child --mount-proc "$0" "$(realpath "$1")" "$2" isolated
 
@@ -9,8 +9,10 @@ WORK=$(mktemp -d -p "${KEEP:-/tmp}")
 chmod 755 "$WORK"
 # shellcheck source=scripts/machines/sites.sh
 . "$(dirname "$0")/machines/sites.sh"
+# shellcheck source=scripts/machines/random-vms.sh
+. "$here/random-vms.sh"
 cd "$WORK"
-trap '[ $? = 0 ] || { echo "failed: $BASH_COMMAND"; tail -n 25 "$WORK"/?-worker.log; }; burn a; burn b; [ "${KEEP:-}" ] || rm -rf "$WORK"' EXIT
+trap '[ $? = 0 ] || { echo "failed: $BASH_COMMAND"; tail -n 25 "$WORK"/?-worker.log; }; burn a; burn b; release_devices; [ "${KEEP:-}" ] || rm -rf "$WORK"' EXIT
 
 at() { echo "\$ tresor --cluster site-$* ($SECONDS s)" && tresor --cluster "site-$1" "${@:2}"; }
 runs() { [ "$(inside "$1" virsh -q domstate "$2")" = running ]; }
@@ -36,7 +38,7 @@ protect() { for vm in "${@:3}"; do await "the cluster sees $vm" at "$1" --vault 
 
 # apply SITE NAME LINE…: applies a plan for the vault of the same name.
 apply() {
-    printf '%s\n' "name = '$2'" "vault = '$2'" "sites = ['a', 'b']" "every = '30s'" "rpo = '5m'" "${@:3}" >"$2.toml"
+    printf '%s\n' "name = '$2'" "vault = '$2'" "sites = ['a', 'b']" "every = '${interval:-30s}'" "rpo = '${rpo:-5m}'" "${@:3}" >"$2.toml"
     at "$1" recovery apply "$2.toml" --yes
 }
 
@@ -211,6 +213,117 @@ buckets() {
     await "the new point is locked" holds b '.immutable_until | length > 0' point show db
 }
 
+# guest_has SITE VM BYTE BLOCK: a block of the guest's first disk has this byte. QEMU reports a mismatch only in its log.
+guest_has() {
+    io "$1" "$2" "read -q -P $3 $4M 4k"
+    if grep -a 'Pattern verification failed\|read failed' "$1/log/libvirt/qemu/$2.log"; then echo "$2 lacks block $4 at site $1" && false; fi
+}
+
+as_previewed() { "$here/unplanned_changes.py" "$@"; }
+
+# roll_back VM: the rollback takes a write away, and leaves the definition and a newer disk. Its safety point brings the write back.
+roll_back() {
+    local safety
+    write a "$1" 1
+    tresor --cluster site-a --quiet backup --item "$1" >/dev/null
+    write a "$1" 2
+    inside a virsh -q destroy "$1" >/dev/null
+    if chance 20; then
+        truncate -s 1M "a/lib/libvirt/images/$1-newer"
+        inside a virsh -q attach-disk "$1" "$images/$1-newer" vdn --config >/dev/null
+    fi
+    if [ -e "a/lib/host/$1.variables" ]; then printf changed | dd of="a/lib/host/$1.variables" conv=notrunc status=none; fi
+    definition a "$1" >before.xml
+    tresor --cluster site-a --json restore "$1" --in-place --dry-run | tee preview.json | jq -e '.rolls_back and .refused == null' >/dev/null || { cat preview.json && false; }
+    safety=$(tresor --cluster site-a --json --quiet restore "$1" --in-place | jq -er 'select(.rolled_back).safety_point')
+    as_previewed before.xml <(definition a "$1") <(jq .devices preview.json)
+    if grep -qs changed "a/lib/host/$1.variables"; then false; fi
+    inside a virsh -q start "$1" >/dev/null
+    guest_has a "$1" 1 1 && guest_has a "$1" 0 2
+    if chance 15; then
+        inside a virsh -q destroy "$1" >/dev/null
+        holds a .rolled_back --quiet restore "$safety" --in-place >/dev/null
+        inside a virsh -q start "$1" >/dev/null
+        guest_has a "$1" 2 2
+    fi
+}
+
+# Applies the plan with the mappings and consents as they are now.
+apply_random() {
+    local warm
+    warm=$(basename -s .warm -- *.warm | jq -Rnc '[inputs]')
+    apply a shop "disks_as_files = $(jq -Rnc '[inputs]' <as-files)" "$(cat -- *.mappings)" \
+        '[[step]]' "start = $warm" 'replica = true' '[[step]]' "start = ['*']" >/dev/null
+    await "site b has the plan" holds b ".version == $(tresor --cluster site-a --json recovery show shop | jq .version)" recovery show shop
+}
+
+# has_replicas SITE: each VM that needs a warm replica has one.
+has_replicas() { holds "$1" "[.machines[] | select(.replica != \"\")] | length >= $(find . -maxdepth 1 -name '*.warm' | wc -l)" recovery show shop; }
+
+# A problem must name a VM that lacks something, and the plan must be ready once these are mended.
+mend_until_ready() {
+    local vm
+    await "site b has its replicas" has_replicas b
+    until at b --json recovery check shop | tail -n +2 | tee check.json | jq -e '.state == "ready"' >/dev/null; do
+        jq -r '.problems[]' check.json | tee problems
+        grep -o '\bvm[0-9]*:' problems | tr -d : | sort -u >named
+        [ -s named ]
+        while read -r vm; do
+            [ -e "$vm.lack" ] || { echo "false alarm: $vm lacks nothing" && false; }
+            eval "$(cat "$vm.lack")" </dev/null
+            mv "$vm.lack" "$vm.mended"
+        done <named
+        apply_random
+    done
+}
+
+# move FROM TO BLOCK VERB: all VMs must run afterwards, with their last write, and differ only where the preview said so.
+move() {
+    local vm
+    await "site $2 is ready" holds "$2" '.state == "ready"' recovery check shop
+    tresor --cluster "site-$2" --json recovery "$4" shop --from "site-$1" --dry-run >preview.json
+    for vm in "${vms[@]}"; do write "$1" "$vm" "$3" && definition "$1" "$vm" >"$vm.before"; done
+    at "$2" recovery "$4" shop --from "site-$1" --yes >"$4.log" || { cat "$4.log" && false; }
+    await "all disks are local" holds "$2" '.streaming == 0' recovery show shop
+    for vm in "${vms[@]}"; do
+        runs "$2" "$vm"
+        guest_has "$2" "$vm" 1 1 && guest_has "$2" "$vm" "$3" "$3"
+        as_previewed "$vm.before" <(definition "$2" "$vm") <(jq ".machines[] | select(.name == \"$vm\").devices" preview.json)
+    done
+}
+
+random() {
+    local vms=() vm number interval=5m rpo=30m
+    RANDOM=${SEED:-1}
+    prepare_sites
+    for number in $(seq "${VMS:-50}"); do random_vm "$number" && vms+=("vm$number"); done
+    start_cluster a 1
+    start_cluster b 1
+    make_vault a b shop
+    for vm in "${vms[@]}"; do
+        local shared=()
+        [ ! -e "$vm.shares" ] || shared=(--exclude-disk vds)
+        await "the cluster sees $vm" at a --vault shop item protect "$vm" --machine "$vm" "${shared[@]}"
+        roll_back "$vm"
+    done
+    echo "${#vms[@]} VMs are rolled back after $SECONDS s"
+    for vm in "${vms[@]}"; do definition a "$vm" >"$vm.home"; done
+    printf '%s\n' "name = 'shop'" "vault = 'shop'" "sites = ['a', 'b']" '[[step]]' "start = ['*']" >shop.toml
+    at a recovery apply shop.toml --yes >/dev/null
+    pair a b shop
+    apply_random
+    mend_until_ready
+    echo "the preflight has found what $(find . -maxdepth 1 -name '*.mended' | wc -l) VMs lacked"
+    move a b 3 failover
+    move b a 4 failback
+    for vm in "${vms[@]}"; do
+        # Only image files, firmware variables and the generation id may be new at home.
+        local own='/^ *<\(source \(dev\|protocol\|network\|bridge\)\|mac\|shareable\|readonly\)/p'
+        diff <(sed -n "$own" "$vm.home") <(definition a "$vm" | sed '/<metadata>/,/<\/metadata>/d' | sed -n "$own")
+    done
+    [ -z "$(find ?/lib -name '*tresor-rehearsal*')" ]
+}
+
 boot a
 boot b
 connect a b
@@ -219,5 +332,6 @@ case $2 in
 devices) devices ;;
 pace) pace ;;
 buckets) buckets ;;
+random) random ;;
 *) exit 2 ;;
 esac

@@ -134,14 +134,19 @@ XML
 # console SITE GUEST wrote|found: the last write that a guest has acknowledged, or the number of writes that it found at its last boot.
 console() { grep -ao "$3 [0-9][0-9]*" "$WORK/$1/lib/libvirt/images/$2.log" | tail -1 | cut -d ' ' -f 2; }
 
-# define SITE NAME [DEVICES]: starts a VM whose only program, in its boot sector, powers it off at the ACPI power button.
-define() {
-    local image=$1/lib/libvirt/images/$2
+# boot_disk FILE: a raw disk whose only program, in its boot sector, powers its VM off at the ACPI power button.
+boot_disk() {
     # mov dx, 0x602; mov ax, 0x100; out dx, ax      enable the button
     # mov dl, 0; sti; 1: hlt; in ax, dx; test ah, 1; jz 1b
     # mov dl, 4; mov ax, 0x2000; out dx, ax; hlt    power off
-    printf '\xba\x02\x06\xb8\x00\x01\xef\xb2\x00\xfb\xf4\xed\xf6\xc4\x01\x74\xf9\xb2\x04\xb8\x00\x20\xef\xf4' >"$image.raw"
-    truncate -s 510 "$image.raw" && printf '\x55\xaa' >>"$image.raw" && truncate -s 64M "$image.raw"
+    printf '\xba\x02\x06\xb8\x00\x01\xef\xb2\x00\xfb\xf4\xed\xf6\xc4\x01\x74\xf9\xb2\x04\xb8\x00\x20\xef\xf4' >"$1"
+    truncate -s 510 "$1" && printf '\x55\xaa' >>"$1" && truncate -s 64M "$1"
+}
+
+# define SITE NAME [DEVICES]: starts a VM with such a disk.
+define() {
+    local image=$1/lib/libvirt/images/$2
+    boot_disk "$image.raw"
     qemu-img convert -f raw -O qcow2 "$image.raw" "$image.qcow2"
     cat >"$1/lib/vm.xml" <<XML
 <domain type='qemu'><name>$2</name><memory unit='MiB'>32</memory><os><type arch='x86_64' machine='pc'>hvm</type></os><features><acpi/></features><devices>

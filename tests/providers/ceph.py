@@ -99,6 +99,17 @@ def long_rules():
     assert read("db")[:4096] == b"\2" * 4096 and is_right()
 
 
+def long_trash():
+    set_up()
+    create("volume", 4 * MIB)
+    tresor("item", "protect", "volume", "--provider", "ceph:rbd/volume")
+    back_up("volume", "first")
+    sh("rbd", "trash", "move", "volume")
+    tresor("item", "discover")
+    sh("rbd", "trash", "purge")
+    assert not sh("rbd", "trash", "list").strip()
+
+
 def schedule(draw, image, size):
     """One to five random operations. The image keeps its size, so that the backup uses the diff."""
     for _ in range(draw.randint(1, 5)):

@@ -112,6 +112,8 @@ pub struct Host {
     made: Mutex<(Vec<Element>, Vec<MachineId>)>,
     /// The next start fails.
     refuses_start: AtomicBool,
+    /// The copies that were started paused, and whether such a start fails.
+    rehearsed: std::sync::Mutex<(Vec<Element>, bool)>,
     guards: Mutex<Vec<AbortHandle>>,
     bitmaps: Bitmaps,
     saved: Mutex<Vec<MachineId>>,
@@ -175,6 +177,7 @@ impl Host {
             machines: std::sync::Mutex::new(there),
             made: Mutex::default(),
             refuses_start: AtomicBool::new(false),
+            rehearsed: Default::default(),
             guards: Mutex::default(),
             bitmaps,
             saved: Mutex::default(),
@@ -375,6 +378,22 @@ impl Host {
     /// Lets the next start of a machine fail, whichever it is.
     pub fn refuse_start(&self) {
         self.refuses_start.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the start of a paused copy fails from now on.
+    pub fn refuse_rehearsals(&self, refuses: bool) {
+        self.rehearsed.lock().unwrap().1 = refuses;
+    }
+
+    /// The definitions of all paused copies so far.
+    pub fn rehearsed(&self) -> Vec<Element> {
+        self.rehearsed.lock().unwrap().0.clone()
+    }
+
+    /// Pauses a machine as QEMU does after an I/O error.
+    pub async fn pause_by_error(&self, name: &str) {
+        let mut machine = self.by_id(self.id(name)).await.unwrap();
+        machine.paused = Some(tresor_worker::live::hypervisor::PauseReason::IoError);
     }
 
     /// Nothing more goes wrong with a machine.

@@ -12,6 +12,7 @@ mod hooks;
 mod managed;
 mod moves;
 mod records;
+mod rollback;
 mod rounds;
 mod together;
 

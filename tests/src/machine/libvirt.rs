@@ -205,6 +205,15 @@ impl Hypervisor for Host {
         Ok(self.saved.lock().await.clone())
     }
 
+    async fn rehearse(&self, _: MachineId, definition: &Element) -> Result<(), HypervisorError> {
+        let mut rehearsed = self.rehearsed.lock().unwrap();
+        rehearsed.0.push(definition.clone());
+        match rehearsed.1 {
+            true => Err(refused("start a paused copy")("Failed to reserve port 5901".into())),
+            false => Ok(()),
+        }
+    }
+
     async fn define(&self, definition: &Element) -> Result<(), HypervisorError> {
         self.made.lock().await.0.push(definition.clone());
         let domain = Domain::of(definition).unwrap();

@@ -103,6 +103,12 @@ fn long_ceph_passes_the_check() {
 
 #[test]
 #[ignore = "long tier"]
+fn long_ceph_can_purge_a_protected_image_from_its_trash() {
+    run("ceph", "long_trash");
+}
+
+#[test]
+#[ignore = "long tier"]
 fn long_ceph_gives_no_wrong_point_and_blocklists_no_guest() {
     run("ceph", "long_rules");
 }

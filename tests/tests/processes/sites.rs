@@ -42,3 +42,9 @@ fn long_a_real_qemu_keeps_its_rpo_beside_a_slow_one() {
 fn long_a_real_qemu_moves_between_locked_buckets_under_a_key_manager() {
     run_story("buckets");
 }
+
+#[test]
+#[ignore = "long tier"]
+fn long_a_real_qemu_with_random_devices_comes_back_as_its_previews_said() {
+    run_story("random");
+}

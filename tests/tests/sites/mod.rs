@@ -23,6 +23,7 @@ mod pairing;
 mod planned;
 mod protections;
 mod random;
+mod rehearsals;
 mod reversal;
 mod rules;
 mod site;
