@@ -215,7 +215,7 @@ buckets() {
 
 # guest_has SITE VM BYTE BLOCK: a block of the guest's first disk has this byte. QEMU reports a mismatch only in its log.
 guest_has() {
-    io "$1" "$2" "read -q -P $3 $4M 4k"
+    io "$1" "$2" "read -q -P $3 $4M 4k" >/dev/null
     if grep -a 'Pattern verification failed\|read failed' "$1/log/libvirt/qemu/$2.log"; then echo "$2 lacks block $4 at site $1" && false; fi
 }
 
@@ -224,9 +224,9 @@ as_previewed() { "$here/unplanned_changes.py" "$@"; }
 # roll_back VM: the rollback takes a write away, and leaves the definition and a newer disk. Its safety point brings the write back.
 roll_back() {
     local safety
-    write a "$1" 1
+    write a "$1" 1 >/dev/null
     tresor --cluster site-a --quiet backup --item "$1" >/dev/null
-    write a "$1" 2
+    write a "$1" 2 >/dev/null
     inside a virsh -q destroy "$1" >/dev/null
     if chance 20; then
         truncate -s 1M "a/lib/libvirt/images/$1-newer"
@@ -239,7 +239,8 @@ roll_back() {
     as_previewed before.xml <(definition a "$1") <(jq .devices preview.json)
     if grep -qs changed "a/lib/host/$1.variables"; then false; fi
     inside a virsh -q start "$1" >/dev/null
-    guest_has a "$1" 1 1 && guest_has a "$1" 0 2
+    guest_has a "$1" 1 1
+    guest_has a "$1" 0 2
     if chance 15; then
         inside a virsh -q destroy "$1" >/dev/null
         holds a .rolled_back --quiet restore "$safety" --in-place >/dev/null
@@ -287,15 +288,18 @@ move() {
     await "all disks are local" holds "$2" '.streaming == 0' recovery show shop
     for vm in "${vms[@]}"; do
         runs "$2" "$vm"
-        guest_has "$2" "$vm" 1 1 && guest_has "$2" "$vm" "$3" "$3"
+        guest_has "$2" "$vm" 1 1
+        guest_has "$2" "$vm" "$3" "$3"
         as_previewed "$vm.before" <(definition "$2" "$vm") <(jq ".machines[] | select(.name == \"$vm\").devices" preview.json)
     done
 }
 
 random() {
-    local vms=() vm number interval=5m rpo=30m
+    local vms=() vm number interval=2m rpo=30m
     RANDOM=${SEED:-1}
     prepare_sites
+    define a unwritten
+    if guest_has a unwritten 1 1; then false; fi
     for number in $(seq "${VMS:-50}"); do random_vm "$number" && vms+=("vm$number"); done
     start_cluster a 1
     start_cluster b 1

@@ -6,6 +6,10 @@ use tresor_vocabulary::lineage::Lineage;
 
 use crate::v1;
 
+/// The argument of a start whose replica is on a volume that another host has. Earlier versions ignore it.
+#[doc(hidden)]
+pub const WITHOUT_REPLICA: &str = "without replica";
+
 /// What a job of a recovery plan does. `SiteOperation` adds its parameters. The order is part of the log's format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum SiteTask {

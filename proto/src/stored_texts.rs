@@ -26,6 +26,7 @@ const ALLOW_DAMAGE: &str = "+damage";
 const ALLOW_BACKING: &str = "+backing";
 /// Marks a libvirt pool among the directories of a plan's storage mappings.
 const POOL: &str = "pool:";
+const SHAREABLE: &str = " (shareable)";
 const EVICTED: &str = "the store was full, so chunks may stay in packs of other points: ";
 const LONG_RUN: &str = "In the long run";
 
@@ -202,6 +203,16 @@ impl<'t> StoragePlace<'t> {
             Self::Pool(name) => format!("{POOL}{name}"),
         }
     }
+}
+
+/// The name of a replica's volume that other hosts could see, among the paths of that replica.
+pub fn as_shareable(volume: &str) -> String {
+    format!("{volume}{SHAREABLE}")
+}
+
+/// The volumes that [`as_shareable`] has marked among the paths of a replica.
+pub fn shareable_volumes(paths: &str) -> impl Iterator<Item = &str> {
+    paths.split(", ").filter_map(|name| name.strip_suffix(SHAREABLE))
 }
 
 /// The name under which a plan stores a network with a port group. libvirt allows no slash in the name of a network.

@@ -98,21 +98,19 @@ pub fn displaced_machine(state: &State, job: JobId) -> Option<Failure> {
     })
 }
 
-/// Whether a worker may write a point into the disks that its VM has there.
-///
-/// ◆ Hosts may share these disks, and a block device has no lock across hosts. So no other host may run the VM, or be the last one that did.
+/// Whether another host than this worker's runs a point's VM, or was the last one that did.
 #[doc(hidden)]
-pub fn may_roll_back(state: &State, presence: &Presence, point: PointId, worker: WorkerId) -> bool {
+pub fn is_elsewhere(state: &State, presence: &Presence, point: PointId, worker: WorkerId) -> bool {
     let Some(item) = state.points().get(&point).map(|point| point.item) else {
         return false;
     };
     let item = state.source_of(item).unwrap_or(item);
-    let mut sightings = machine_of(state, item)
+    let mut reports = machine_of(state, item)
         .into_iter()
         .flat_map(|machine| presence.machines().reports_of(machine));
-    state.has_damage_tables()
-        && worker_on(state, &own_machine_at(state, presence, item)) == Some(convert::worker_name(state, worker))
-        && sightings.all(|(other, seen)| other == worker || seen.doing == PowerState::Off)
+    let own = worker_on(state, &own_machine_at(state, presence, item));
+    own.is_some_and(|own| own != convert::worker_name(state, worker))
+        || reports.any(|(other, seen)| other != worker && seen.doing != PowerState::Off)
 }
 
 /// The item of a VM names no files. So a restore over it that is no rollback replaces the VM's definition, and writes the disks into its own directory.

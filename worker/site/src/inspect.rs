@@ -16,6 +16,7 @@ use tresor_vocabulary::{durable, human};
 use tresor_worker_disk::source::DiskFormat;
 use tresor_worker_hypervisor::live::define::{self, VmRestore};
 use tresor_worker_hypervisor::live::devices::{self, Plan, host_needs};
+use tresor_worker_hypervisor::live::domain;
 use tresor_worker_hypervisor::live::host_resources::Network;
 use tresor_worker_hypervisor::live::instant_restore;
 use tresor_worker_hypervisor::live::rehearsal::Rehearsals;
@@ -193,9 +194,20 @@ impl SiteHost<'_> {
                 .as_ref()
                 .is_some_and(|replica| replica.images.contains_key(disk))
         };
-        if !rehearsed.has_data() && !start.arrival.disks.iter().all(is_warm) {
-            rehearsed.note_data(check_data(vm, &start, reader).await?);
-            self.remember(vm, &rehearsed);
+        if !start.arrival.disks.iter().all(is_warm) {
+            if !rehearsed.has_started() || rehearsed.bytes.is_empty() {
+                rehearsed.bytes = streamed_bytes(&start, reader).await?;
+            }
+            if !rehearsed.has_data() {
+                check_data(vm, &start, reader).await?;
+                rehearsed.note_data();
+                self.remember(vm, &rehearsed);
+            }
+        }
+        // libvirt starts no VM whose pool is inactive, although the image is there.
+        let images_in_pools = Vec::from_iter(devices::of_kind(&plan.definition, "disk").filter_map(domain::image));
+        for (pool, volume) in Vec::from_iter(images_in_pools.iter().filter_map(|image| domain::volume(image))) {
+            self.config.hypervisor.volume(pool, volume).await?;
         }
         let mut disks = BTreeMap::new();
         for disk in &point.disks {
@@ -256,6 +268,19 @@ impl SiteHost<'_> {
     }
 }
 
+fn has_usb_device(wanted: &[(&str, String)]) -> bool {
+    let mut devices = std::fs::read_dir("/sys/bus/usb/devices")
+        .into_iter()
+        .flatten()
+        .flatten();
+    devices.any(|device| {
+        let has = |(file, value): &(&str, String)| {
+            std::fs::read_to_string(device.path().join(file)).is_ok_and(|text| text.trim() == value)
+        };
+        wanted.iter().all(has)
+    })
+}
+
 /// Checks what a rehearsal must not touch. The start itself creates `folder`.
 fn check_devices(
     vm: &Vm,
@@ -271,6 +296,23 @@ fn check_devices(
                 path.display()
             ));
         }
+    }
+    for wanted in host_needs::usb_devices(definition)
+        .iter()
+        .filter(|wanted| !has_usb_device(*wanted))
+    {
+        let [(_, first), (_, second)] = wanted;
+        found
+            .problems
+            .push(format!("the host lacks USB device {first}:{second}"));
+    }
+    if definition
+        .elements()
+        .any(|element| element.name.ends_with(":commandline"))
+    {
+        found.warnings.push(String::from(
+            "no rehearsal has its own options of QEMU, so its start may fail on them",
+        ));
     }
     for resource in host_needs::exclusive(definition) {
         if let Some(other) = needs.exclusive.insert(resource.clone(), vm.name.clone()) {
@@ -301,8 +343,8 @@ fn check_devices(
     }
 }
 
-/// Fails unless this site's store lists every pack of the point. Returns the bytes of each disk.
-async fn check_data(vm: &Vm, start: &Promotion<'_>, reader: &Arc<VaultReader>) -> Result<BTreeMap<String, u64>> {
+/// Fails unless this site's store lists every pack of the point.
+async fn check_data(vm: &Vm, start: &Promotion<'_>, reader: &Arc<VaultReader>) -> Result<()> {
     let point = start.point.point;
     let options = verify::Options {
         scope: Scope::Point(point),
@@ -324,6 +366,11 @@ async fn check_data(vm: &Vm, start: &Promotion<'_>, reader: &Arc<VaultReader>) -
             finding.object, finding.what
         ));
     }
+    Ok(())
+}
+
+/// The bytes that each disk needs once it has streamed.
+async fn streamed_bytes(start: &Promotion<'_>, reader: &Arc<VaultReader>) -> Result<BTreeMap<String, u64>> {
     let mut bytes = BTreeMap::new();
     for disk in &start.point.disks {
         let tree = Tree::new(disk.root, reader.vault().ids.clone(), Arc::clone(reader) as _);

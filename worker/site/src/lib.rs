@@ -147,10 +147,10 @@ impl SiteHost<'_> {
     }
 
     /// Ends the rehearsals on this host, before a real start.
-    pub async fn cancel_rehearsals(&self) {
+    pub async fn cancel_rehearsals(&self) -> live::rehearsal::RealStart {
         live::rehearsal::Rehearsals::of(&self.config, self.worker)
             .cancel()
-            .await;
+            .await
     }
 
     /// ◆ The host may have lost power since the run began, and the other site may have taken the VMs back meanwhile.

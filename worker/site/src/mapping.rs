@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use tresor_proto::stored_texts::StoragePlace;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
+use tresor_worker_hypervisor::live::devices::Arrival;
 use tresor_worker_hypervisor::live::domain::{self, Domain};
 use tresor_worker_hypervisor::live::host_resources::{Pool, PoolKind};
 use tresor_worker_hypervisor::live::volumes::{self, RecordedVolume};
@@ -57,7 +58,7 @@ pub(crate) struct Target {
     pub(crate) was_volume: bool,
     /// A mapping names `root`.
     pub(crate) is_mapped: bool,
-    /// The id of its device, if other hosts could see that.
+    /// The id of its device at the other site, if other hosts could see that.
     pub(crate) original_id: String,
     /// Why its mapping does not work.
     pub(crate) problem: Option<String>,
@@ -175,6 +176,9 @@ impl SiteHost<'_> {
                 ..RecordedVolume::default()
             });
             let mut target = target(image, &disk, storage, &pools, &self.default_root());
+            if Arrival::of(self.work, point.lineage.term).is_local {
+                target.original_id.clear();
+            }
             // The node of a device need not be in `/dev`.
             target.was_volume |= defined.is_some_and(|disk| !disk.is_file) && Path::new(image).is_absolute();
             // A volume has no LUKS header of ours, and the disk must not lose its encryption.

@@ -76,6 +76,8 @@ pub(crate) struct Image {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct VolumeNote {
     pub(crate) id: String,
+    /// Other hosts could see it, too.
+    pub(crate) is_shareable: bool,
     pub(crate) layer: PathBuf,
     /// Its pool and name, if this replica has created it. Otherwise it is a released disk of the VM.
     pub(crate) created: Option<(String, String)>,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use tresor_proto::site::{SiteOperation, SiteTask};
+use tresor_proto::site::{SiteOperation, SiteTask, WITHOUT_REPLICA};
 use tresor_proto::v1::DevicePlan;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
@@ -233,6 +233,10 @@ impl<'a> Promotion<'a> {
             return fail(format!("{manager} manages a VM with this UUID on this host"));
         }
         host.undefine(vm, &mut locked, host.work.term.saturating_sub(1)).await?;
+        if host.work.arguments.iter().any(|argument| argument == WITHOUT_REPLICA) {
+            // ◆ A VM of another host has its volume. Its images stay as they are.
+            locked.notes.replica = None;
+        }
         let mut replica = None;
         if !host.powers_on() {
             // Only a running VM can stream its disks, so one that stays off is restored in full.
@@ -371,7 +375,13 @@ impl<'a> Promotion<'a> {
                 .collect(),
         );
         // An unplanned failover starts a VM in spite of these problems, so its result must have them.
-        start.lacks = Some([&plan.findings.lacks[..], &plan.findings.problems, &snapshots].concat());
+        let is_on_volume = |disk: &&String| {
+            let image = start.replica.as_ref().and_then(|replica| replica.images.get(*disk));
+            image.is_some_and(|image| image.volume.is_some())
+        };
+        let files = plan.findings.volumes.iter().filter(|disk| !is_on_volume(disk));
+        let files = Vec::from_iter(files.map(|disk| format!("disk {disk} was a volume, and is a file here")));
+        start.lacks = Some([&plan.findings.lacks[..], &plan.findings.problems, &files, &snapshots].concat());
         start.devices = Some(changed_devices(plan));
         locked.save()
     }

@@ -47,8 +47,8 @@ impl Rehearsed {
         self.started = Some(now());
     }
 
-    pub(crate) fn note_data(&mut self, bytes: BTreeMap<String, u64>) {
-        (self.had_data, self.bytes) = (Some(now()), bytes);
+    pub(crate) fn note_data(&mut self) {
+        self.had_data = Some(now());
     }
 }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tresor_proto::site::{SiteOperation, SiteTask};
+use tresor_proto::stored_texts::as_shareable;
 use tresor_proto::v1;
 use tresor_storage::bounds::SEGMENT;
 use tresor_storage::manifest::{Manifest, ManifestDisk};
@@ -200,6 +201,13 @@ impl Image {
         self.size == disk.root.size && (self.volume.is_some() || self.path.exists() && !gives_way)
     }
 
+    fn reported_name(&self) -> String {
+        match self.volume.as_ref().is_some_and(|volume| volume.is_shareable) {
+            true => as_shareable(&self.name()),
+            false => self.name(),
+        }
+    }
+
     fn is_released_volume(&self) -> bool {
         self.volume.as_ref().is_some_and(|volume| volume.created.is_none())
     }
@@ -209,7 +217,7 @@ impl Replica {
     pub(crate) fn report(&self, vm: &Vm) -> v1::SiteMachineReport {
         v1::SiteMachineReport {
             replica: self.point.map(|(point, _)| point.0.to_vec().into()).unwrap_or_default(),
-            paths: self.images.values().map(Image::name).collect(),
+            paths: self.images.values().map(Image::reported_name).collect(),
             ..vm.report()
         }
     }
@@ -369,11 +377,13 @@ impl SiteHost<'_> {
         }
         self.merge(vm, locked).await?;
         let old = locked.notes.replica.get_or_insert_default();
-        if old.id == 0 {
+        let has_new_id = old.id == 0;
+        if has_new_id {
             old.id = u64::from_le_bytes(random_bytes());
         }
         let old = old.clone();
-        if old.images.is_empty() {
+        // Each retry must find the images and volumes that this attempt creates. Adopted images count only once they are a point.
+        if old.images.is_empty() || has_new_id && old.point.is_some() {
             locked.save()?;
         }
         let before = Vm {

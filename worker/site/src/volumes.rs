@@ -48,6 +48,7 @@ impl SiteHost<'_> {
             image.stamp = volume.stamp;
             image.volume = Some(VolumeNote {
                 id: volume.id,
+                is_shareable: volume.is_shareable,
                 layer: self
                     .default_root()
                     .join(format!("{}-{}.tresor-layer", vm.item, &name[..8])),

@@ -123,16 +123,17 @@ async fn add(app: &App, args: RuleAddArgs) -> Result<Answer, CliError> {
     let rule = cluster.add_rule(request).await;
     let rule = RuleOutput::from(rule.doing(|| format!("could not add rule {name}"))?);
     Ok(app.screen.answer(&rule, || {
+        let mut filter = rule.pattern.clone();
+        filter.extend((!rule.metadata.is_empty()).then(|| format!(" and have {}", labels(&rule.metadata))));
         if rule.policy.is_empty() {
             return human::plain(&format!(
-                "new VMs that fit {} stay unprotected until their tenant chooses a policy: {}",
-                rule.pattern,
+                "new VMs that fit {filter} stay unprotected until their tenant chooses a policy: {}",
                 rule.offered_policies.join(", ")
             ));
         }
         human::plain(&format!(
-            "new VMs that fit {} are protected in vault {} from now on, by policy {}",
-            rule.pattern, rule.vault, rule.policy
+            "new VMs that fit {filter} are protected in vault {} from now on, by policy {}",
+            rule.vault, rule.policy
         ))
     }))
 }

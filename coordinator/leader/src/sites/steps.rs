@@ -6,7 +6,7 @@ use tresor_coordinator_state::command::{DrillChecks, Work};
 use tresor_coordinator_state::rows::JobState;
 use tresor_coordinator_state::site::{Action, Group, PlanStep, Progress, Run, RunKind, SiteTask, StepEvent, StepKind};
 use tresor_coordinator_state::work::{BackupJob, DrillJob, SiteJob};
-use tresor_proto::site::SiteOperation;
+use tresor_proto::site::{SiteOperation, WITHOUT_REPLICA};
 use tresor_vocabulary::ids::{ItemId, JobId};
 use tresor_vocabulary::rule::{Rule, holds};
 
@@ -227,7 +227,7 @@ impl SiteView<'_> {
 
     /// Starts and checks the VMs of one step.
     fn start_group(self, run: &Run, number: usize, group: &Group) -> Result<StepEvent, Pending> {
-        let mut jobs = Vec::new();
+        let (mut jobs, in_use) = (Vec::new(), self.replicas_in_use());
         for (host, machines) in machines_by_host(run, Some(number)) {
             for (item, point) in machines {
                 let name = self.name(item);
@@ -244,16 +244,23 @@ impl SiteView<'_> {
                 if self.state.worker_named(host).is_none() && !has_disks && !is_queued {
                     return self.move_to_other_host(item);
                 }
-                let job = |operation| Work::Site(self.run_job(run, operation, host, vec![(item, point)]));
+                let job = |operation| self.run_job(run, operation, host, vec![(item, point)]);
                 let power_on = !run.machines[&item].stays_off;
                 let start = match has_disks {
                     true => SiteOperation::Restart { power_on },
                     false => SiteOperation::Start { power_on },
                 };
-                jobs.push((name.to_owned(), job(start)));
+                let mut start = job(start);
+                start
+                    .arguments
+                    .extend(in_use.contains_key(&item).then(|| WITHOUT_REPLICA.to_owned()));
+                jobs.push((name.to_owned(), Work::Site(start)));
                 if power_on {
                     let checks = group.checks.clone();
-                    jobs.push((format!("check of {name}"), job(SiteOperation::Check { checks })));
+                    jobs.push((
+                        format!("check of {name}"),
+                        Work::Site(job(SiteOperation::Check { checks })),
+                    ));
                 }
             }
         }

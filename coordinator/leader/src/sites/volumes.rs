@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use tresor_coordinator_state::site::Plan;
+use tresor_proto::stored_texts::shareable_volumes;
 use tresor_vocabulary::ids::ItemId;
 
 use super::SiteView;
@@ -16,13 +17,6 @@ struct PlanText {
     /// Patterns for the items whose volumes may become files.
     #[serde(default)]
     disks_as_files: Vec<String>,
-}
-
-/// Whether an image's name can mean the same volume on two hosts. `/dev/sdb` cannot.
-fn is_shareable(name: &str) -> bool {
-    name.starts_with("rbd:")
-        || name.starts_with("volume:")
-        || name.strip_prefix("/dev/").is_some_and(|rest| rest.contains('/'))
 }
 
 impl<'s> SiteView<'s> {
@@ -51,7 +45,7 @@ impl<'s> SiteView<'s> {
     pub(super) fn replicas_in_use(self) -> BTreeMap<ItemId, String> {
         let mut volumes = BTreeMap::new();
         for (item, replica) in &self.site.replicas {
-            let names = replica.paths.split(", ").filter(|name| is_shareable(name));
+            let names = shareable_volumes(&replica.paths);
             volumes.extend(names.map(|name| (name, (*item, self.state.worker_named(&replica.host)))));
         }
         let machines = (!volumes.is_empty()).then(|| self.presence.machines().all());

@@ -22,24 +22,40 @@ use crate::groups::PointNote;
 pub struct RollbackJob {
     /// The restore to new images that the worker does if it cannot write into the present disks.
     pub restore: MachineRestoreJob,
+    /// Another host ran the VM, or had run it last, when the job was queued.
+    pub is_elsewhere: bool,
     pub safety_point: Option<PointId>,
 }
 
 impl RollbackJob {
-    /// Why the VM's present disks cannot become a point of `item` now.
+    /// Why the log allows no write into the VM's present disks now.
     fn obstacle(&self, state: &State, vault: VaultId, item: ItemId) -> Option<String> {
+        // ◆ Hosts may share the disks, and a block device has no lock across hosts.
+        if self.is_elsewhere
+            || state
+                .location(item)
+                .is_some_and(|location| location.worker != self.restore.host)
+        {
+            return Some(String::from("another host runs the VM, or has run it last"));
+        }
         if let Some(id) = self.safety_point {
             let is_intact = state.points.get(&id).is_some_and(|point| !point.harmed);
             return (!is_intact).then(|| format!("safety point {id} is damaged or gone"));
         }
         if !state.items.get(&item).is_some_and(|row| row.protected) {
-            return Some(String::from("the point is a backup copy, or its item is not protected"));
+            return Some(String::from(
+                "a backup copy, or an item that is not protected, gets no safety point",
+            ));
         }
         if state.quota(vault).is_some_and(|(quota, used)| used >= quota) {
-            return Some(String::from("the vault has reached its quota"));
+            return Some(String::from(
+                "the vault has reached its quota, so it takes no safety point",
+            ));
         }
         let writable = state.lasting_vault(vault).and_then(|_| state.check_not_fenced(vault));
-        writable.err().map(|refusal| refusal.to_string())
+        writable
+            .err()
+            .map(|refusal| format!("the vault takes no safety point: {refusal}"))
     }
 
     /// The work of the next attempt, and of a dry run.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use serde_json::{Value, json};
+use tokio::sync::OnceCell;
 use tresor_worker_host::extent::Extent;
 use tresor_worker_nbd::NbdError;
 
@@ -21,6 +22,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 const MERGE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Without these, Ceph's clients wait for an unreachable cluster for ever.
 const TIMEOUTS: &str = "client_mount_timeout = 30\nrados_mon_op_timeout = 60\nrados_osd_op_timeout = 100\n";
+const CLOSE_POLLS: usize = 10;
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(300);
 const IN_USE: &str = "a client of Ceph has it open";
 
 /// How to reach a Ceph cluster.
@@ -50,7 +53,8 @@ pub struct RbdStatus {
     pub size: u64,
     /// A writer updates this time at most once a minute.
     pub modified: String,
-    pub has_watchers: bool,
+    /// The clients that have it open, on any host. QEMU also watches an image that it only reads.
+    pub watchers: usize,
 }
 
 impl RbdImage {
@@ -94,10 +98,23 @@ impl RbdImage {
                 id: id.to_owned(),
                 size,
                 modified: info["modify_timestamp"].as_str().unwrap_or_default().to_owned(),
-                has_watchers: !watchers.is_empty(),
+                watchers: watchers.len(),
             }),
             _ => Err(unreadable(format!("{} is no image of format 2", self.name))),
         }
+    }
+
+    /// The status, once a client that is just closing the image has had the time for that.
+    async fn settled_status(&self) -> Result<RbdStatus, QemuError> {
+        let mut status = self.status().await?;
+        for _ in 0..CLOSE_POLLS {
+            if status.watchers == 0 {
+                break;
+            }
+            tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
+            status = self.status().await?;
+        }
+        Ok(status)
     }
 
     fn node(&self) -> Value {
@@ -118,7 +135,8 @@ impl RbdImage {
     async fn open(&self, access: Access) -> Result<OpenImage, QemuError> {
         let name = format!("json:{}", self.node());
         Ok(OpenImage {
-            export: QemuExport::start_named(name, BTreeSet::new(), access, None).await?,
+            export: Arc::new(QemuExport::start_named(name, BTreeSet::new(), access, None).await?),
+            is_alone: OnceCell::new(),
             description: SourceDescription {
                 kind: SourceKind::Nbd,
                 format: DiskFormat::Raw,
@@ -137,8 +155,8 @@ impl RbdImage {
             path: self.path(),
             source,
         };
-        let status = self.status().await.map_err(failed)?;
-        if status.has_watchers {
+        let status = self.settled_status().await.map_err(failed)?;
+        if status.watchers > 0 {
             return Err(SourceError::InUse {
                 path,
                 why: IN_USE.into(),
@@ -152,9 +170,9 @@ impl RbdImage {
     /// ◆ Refuses an image that a client has open. Our write would take its lock, and its guest would see the change.
     pub async fn check_writable(&self, size: u64) -> Result<(), SinkError> {
         let path = self.path();
-        match self.status().await {
+        match self.settled_status().await {
             Err(source) => Err(SinkError::Qemu { path, source }),
-            Ok(status) if status.has_watchers => Err(SinkError::InUse {
+            Ok(status) if status.watchers > 0 => Err(SinkError::InUse {
                 path,
                 why: IN_USE.into(),
             }),
@@ -208,14 +226,46 @@ fn unreadable(message: String) -> QemuError {
 }
 
 struct OpenImage {
-    export: QemuExport,
+    export: Arc<QemuExport>,
+    /// Set before the first write.
+    is_alone: OnceCell<()>,
     description: SourceDescription,
     /// This keeps the configuration readable for the server.
     image: RbdImage,
     modified: String,
 }
 
+/// A killed client keeps its watch for half a minute, and the next open would take that for a VM.
+impl Drop for OpenImage {
+    fn drop(&mut self) {
+        let export = Arc::clone(&self.export);
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move { export.close().await });
+        }
+    }
+}
+
 impl OpenImage {
+    /// ◆ A restore in place compares for a long time before it writes, and nothing keeps a VM from starting meanwhile.
+    async fn check_alone(&self) -> Result<(), SinkError> {
+        let check = || async {
+            match self
+                .image
+                .status()
+                .await
+                .map_err(|error| self.sink_error(error))?
+                .watchers
+            {
+                0 | 1 => Ok(()),
+                _ => Err(SinkError::InUse {
+                    path: self.image.path(),
+                    why: IN_USE.into(),
+                }),
+            }
+        };
+        self.is_alone.get_or_try_init(check).await.copied()
+    }
+
     async fn explained<T>(&self, result: Result<T, NbdError>) -> Result<T, QemuError> {
         match result {
             Ok(value) => Ok(value),
@@ -260,7 +310,7 @@ impl DiskSource for OpenImage {
 
     async fn finish(&self) -> Result<ReadStability, SourceError> {
         let status = self.image.status().await.map_err(|error| self.source_error(error))?;
-        Ok(match status.has_watchers || status.modified != self.modified {
+        Ok(match status.watchers > 1 || status.modified != self.modified {
             true => ReadStability::Changed {
                 why: format!("a client of Ceph has opened {} meanwhile", self.image.name),
             },
@@ -280,10 +330,12 @@ impl DiskSink for OpenImage {
     }
 
     async fn write(&self, offset: u64, data: Vec<Bytes>) -> Result<(), SinkError> {
+        self.check_alone().await?;
         self.written(self.export.client.write(offset, data).await).await
     }
 
     async fn zero(&self, extent: Extent) -> Result<(), SinkError> {
+        self.check_alone().await?;
         self.written(self.export.client.zero(extent).await).await
     }
 

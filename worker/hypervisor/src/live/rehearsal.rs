@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tresor_proto::drill::mark_as_drill;
 use tresor_storage::manifest::Manifest;
@@ -37,6 +38,17 @@ struct Shared {
     /// One copy runs at a time.
     turn: Arc<tokio::sync::Mutex<()>>,
     cancelled: CancellationToken,
+    /// The number of real starts that are under way.
+    starts: watch::Sender<usize>,
+}
+
+/// Holds all rehearsals of a worker back until it is dropped.
+pub struct RealStart(watch::Sender<usize>);
+
+impl Drop for RealStart {
+    fn drop(&mut self) {
+        self.0.send_modify(|starts| *starts -= 1);
+    }
 }
 
 /// The rehearsals of one check of a host.
@@ -63,7 +75,9 @@ impl<'a> Rehearsals<'a> {
     }
 
     /// Ends the checks that have begun. Their copy may have the port or the memory that a real start needs.
-    pub async fn cancel(self) {
+    pub async fn cancel(self) -> RealStart {
+        self.shared.starts.send_modify(|starts| *starts += 1);
+        let start = RealStart(self.shared.starts.clone());
         let cancelled = lock(&WORKERS)
             .get_mut(&self.machine)
             .map(|shared| std::mem::take(&mut shared.cancelled));
@@ -72,6 +86,7 @@ impl<'a> Rehearsals<'a> {
         if is_running {
             let _ = tokio::time::timeout(CANCEL_TIMEOUT, self.config.hypervisor.destroy(self.machine)).await;
         }
+        start
     }
 
     /// Completes when a failover has begun on this host. The caller then drops [`Self::run`].
@@ -87,6 +102,7 @@ impl<'a> Rehearsals<'a> {
         disks: &BTreeMap<String, DiskPlace>,
         networks: &[Network],
     ) -> Result<(), WorkerError> {
+        drop(self.shared.starts.subscribe().wait_for(|starts| *starts == 0).await);
         let _turn = self.shared.turn.lock().await;
         let (hypervisor, tpm) = (self.config.hypervisor.as_ref(), self.config.host.tpm(self.machine));
         let name = format!("tresor-rehearsal-{}", hex(&self.machine.0[12..]));

@@ -13,7 +13,7 @@ use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::disk_record::{DiskRecord, pair};
 use tresor_vocabulary::exclusion::DiskPattern;
-use tresor_worker_disk::sink::DiskAccess;
+use tresor_worker_disk::sink::{DiskAccess, SinkError};
 use tresor_worker_disk::source::{self, DiskFormat, DiskSource};
 use tresor_worker_disk::unfinished::{Mark, SECTOR};
 use tresor_worker_host::blocking::blocking;
@@ -300,6 +300,7 @@ impl<'p> Rollback<'p> {
         }
         let mut attached = VmAttachments::read(&self.config, &self.domain, &self.definition, &omitted).await;
         attached.add(STAMPS, stamps);
+        attached.add(attachments::SAFETY_POINT, "a rollback has made this point\n");
         attached.files.push(disk_identity::attachment(&self.record));
         // ◆ The rollback replaces these files, too.
         let is_saved = |name: &&str| attached.files.iter().any(|(saved, _)| saved == name);
@@ -313,7 +314,12 @@ impl<'p> Rollback<'p> {
     }
 
     /// ◆ Fails unless a point has the content of each disk that will be written. The VM may have run since the safety point.
-    pub async fn check_saved(&self, reader: &Arc<VaultReader>, safety: Option<&Manifest>) -> Result<(), RollbackError> {
+    /// Returns a warning for each disk that this safety point cannot bring back.
+    pub async fn check_saved(
+        &self,
+        reader: &Arc<VaultReader>,
+        safety: Option<&Manifest>,
+    ) -> Result<Vec<String>, RollbackError> {
         let stamps = match safety {
             Some(safety) => attachments::read(reader, safety, STAMPS).await.map_err(obstacle)?,
             None => None,
@@ -344,7 +350,19 @@ impl<'p> Rollback<'p> {
                 )));
             }
         }
-        Ok(())
+        let is_saved =
+            |target: &&String| safety.is_some_and(|safety| safety.disks.iter().any(|disk| disk.name == **target));
+        let warning = |target| {
+            format!(
+                "an earlier restore had left disk {target} unfinished, so only the safety point of that restore can undo this; `tresor point list --all` shows it"
+            )
+        };
+        Ok(self
+            .targets
+            .iter()
+            .filter(|target| !is_saved(target))
+            .map(warning)
+            .collect())
     }
 
     fn renewed(&self) -> Element {
@@ -369,12 +387,16 @@ impl<'p> Rollback<'p> {
         Ok(())
     }
 
-    /// Writes the state of the firmware and the TPM, after the disks.
-    pub async fn finish(&self) -> Result<(), LiveError> {
+    /// Writes the state of the firmware and the TPM, after the disks. If no safety point has the present state, it stays in `NAME.old`.
+    pub async fn finish(&self, keeps_old: bool) -> Result<(), LiveError> {
         define::check_room(&self.config, self.domain.machine, &self.domain.name, true).await?;
         let (files, tpm) = (self.files.clone(), self.config.host.tpm(self.domain.machine));
         let written = blocking(move || {
             define::make_tpm_folder(&tpm, &files)?;
+            for (path, _) in files.iter().filter(|(path, _)| keeps_old && path.exists()) {
+                let old = path.with_added_extension("old");
+                std::fs::copy(path, &old).map_err(|source| SinkError::from_io("write", &old, source))?;
+            }
             let owners = Vec::from_iter(files.iter().map(|(path, _)| path.metadata().ok()));
             define::write(&files)?;
             for ((path, _), old) in files.iter().zip(owners) {

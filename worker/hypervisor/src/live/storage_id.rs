@@ -136,14 +136,16 @@ fn of_block_device(device: &Path) -> Option<String> {
 
 /// The id of a block device that outlasts a reboot, and whether it is unique among hosts.
 pub(super) fn of_volume(device: &Path) -> Option<(String, bool)> {
-    if let Some(id) = of_block_device(device) {
-        return Some((id, true));
+    let unique = of_block_device(device);
+    // The disks below a logical volume change with `pvmove` or a snapshot.
+    if let Some(id) = read(&device.join("dm/uuid")).or(unique.clone()) {
+        return Some((id, unique.is_some()));
     }
     if let Some(partition) = read(&device.join("partition")) {
         let (disk, _) = of_volume(&device.join(".."))?;
         return Some((format!("{disk} part {partition}"), false));
     }
-    let names = ["dm/uuid", "wwid", "device/wwid", "serial", "loop/backing_file"];
+    let names = ["wwid", "device/wwid", "serial", "loop/backing_file"];
     Some((names.iter().find_map(|name| read(&device.join(name)))?, false))
 }
 

@@ -15,7 +15,8 @@ use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
 use tresor_worker_disk::qemu::{CephAccess, RbdImage};
-use tresor_worker_disk::source::SourceError;
+use tresor_worker_disk::source::{BackingState, SourceError, look_below};
+use tresor_worker_host::blocking::blocking;
 use tresor_worker_pipeline::backup::attachments;
 
 use super::bitmap_cleanup::resolve;
@@ -26,6 +27,7 @@ use super::xml::Element;
 use super::{LiveError, MachineConfig, secrets, storage_id};
 
 const ATTACHMENT: &str = "volumes.json";
+const CHAIN_MAX: usize = 64;
 const CEPH_CONFIGURATION: &str = "/etc/ceph/ceph.conf";
 /// A hung storage pool must not delay a backup for longer.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -218,11 +220,27 @@ pub async fn user_of(
                 .flat_map(|disk| disk.image.iter().chain(&disk.below)),
         );
         for name in names {
-            let file = resolve(hypervisor, name).await.map(|file| real(&file));
-            if let Some(file) = file.ok().filter(|file| images.contains(file)) {
+            let Ok(file) = resolve(hypervisor, name).await else {
+                continue;
+            };
+            // A stopped VM may leave its chain to the headers. Only a rollback writes to images that can be backing files.
+            let chain = match except {
+                Some(_) => blocking(move || header_chain(file)).await,
+                None => vec![file],
+            };
+            if let Some(file) = chain.iter().map(|file| real(file)).find(|file| images.contains(file)) {
                 return Ok(Some((domain.name, file)));
             }
         }
     }
     Ok(None)
+}
+
+/// An image, and the backing files that the qcow2 headers name.
+fn header_chain(top: PathBuf) -> Vec<PathBuf> {
+    let below = |image: &PathBuf| match look_below(image) {
+        Ok(BackingState::Named(name)) => Some(image.with_file_name("").join(name)),
+        _ => None,
+    };
+    std::iter::successors(Some(top), below).take(CHAIN_MAX).collect()
 }

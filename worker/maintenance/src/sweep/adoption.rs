@@ -42,11 +42,10 @@ pub async fn read(vault: &Vault, catalogue: &Catalogue, name: String) -> Result<
         }
         Err(error) => return Err(error),
     };
-    let hidden = catalogue.hidden.get(&manifest.point);
     let point = AdoptedPoint {
         point: manifest.point,
         item: manifest.item,
-        hidden_at: hidden.map(|hidden| hidden.removed_at.clone()),
+        hidden_at: tresor_worker_pipeline::home::removed_at(catalogue, &manifest),
         item_name: manifest.item_name,
         time: manifest.time,
         keep_until: manifest.keep_until,

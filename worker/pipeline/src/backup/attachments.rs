@@ -15,6 +15,10 @@ use super::BackupRequest;
 use super::pipeline::SlotMoveContext;
 use super::write_pipeline::writer_of;
 
+/// Marks the point that a rollback has made of the disks that it overwrites.
+#[doc(hidden)]
+pub const SAFETY_POINT: &str = "safety-point.txt";
+
 /// Longest part of a file: as long as the longest chunk of a disk.
 const PART: usize = (GRAIN * CHUNK_GRAINS_MAX) as usize;
 

@@ -48,6 +48,8 @@ pub use error::HomeError;
 pub use open::{
     HeldVault, OpenVault, RebuiltIndex, VaultSelector, check_writable, open_for_change, open_for_reading, rebuild_index,
 };
+#[doc(hidden)]
+pub use points::removed_at;
 pub use points::{DamagedObject, KnownPoint, Points, load_points};
 pub use stores::{StoreConfigs, Stores};
 pub use unlock::{HomeKeys, UnlockSource, set_aside_key, settle_key};

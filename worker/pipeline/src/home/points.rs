@@ -176,10 +176,7 @@ pub async fn load_points(vault: &Vault) -> Result<Points> {
         if found.list.as_ref().is_some_and(is_left) {
             continue;
         }
-        let removed_at = catalogue
-            .hidden
-            .get(&manifest.point)
-            .map(|hidden| hidden.removed_at.clone());
+        let removed_at = removed_at(&catalogue, &manifest);
         let held = catalogue.held.get(&manifest.point).cloned();
         found.points.push(KnownPoint {
             manifest,
@@ -197,6 +194,24 @@ async fn read_manifest(vault: &Vault, name: &str) -> Result<Option<Manifest>> {
         Err(error) if error.is_missing() => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// When a point was soft-deleted, as far as the store tells.
+///
+/// ◆ A safety point is that from its start, but its manifest comes before the catalogue that says so. It must never pass for the newest point.
+/// So only a hold, or a catalogue that is a day younger, shows that a person has undeleted it.
+pub fn removed_at(catalogue: &tresor_storage::catalogue::Catalogue, point: &Manifest) -> Option<String> {
+    if let Some(hidden) = catalogue.hidden.get(&point.point) {
+        return Some(hidden.removed_at.clone());
+    }
+    let seconds = |time: &str| time.parse::<jiff::Timestamp>().map_or(0, jiff::Timestamp::as_second);
+    let is_undeleted =
+        catalogue.held.contains_key(&point.point) || seconds(&catalogue.written_at) - seconds(&point.time) > 24 * 3600;
+    let is_safety_point = point
+        .attachments
+        .iter()
+        .any(|file| file.name == crate::backup::attachments::SAFETY_POINT);
+    (is_safety_point && !is_undeleted).then(|| point.time.clone())
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::consistency::Consistency;
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::lineage::Lineage;
 use tresor_worker_hypervisor::live::rollback::{PresentState, Rollback, RollbackError};
@@ -54,10 +55,7 @@ pub(in crate::agent) async fn prepare<'p>(
     asked: &v1::Rollback,
 ) -> Result<Result<Rollback<'p>, Obstacle>, JobError> {
     if !asked.obstacle.is_empty() {
-        return Ok(Err(Obstacle(format!(
-            "they cannot get a safety point, because {}",
-            asked.obstacle
-        ))));
+        return Ok(Err(Obstacle(asked.obstacle.clone())));
     }
     if work.decrypt {
         return Ok(Err(Obstacle(String::from("--decrypt changes the definition"))));
@@ -79,6 +77,15 @@ pub(in crate::agent) fn to_new_images(work: &RestoreWork, suffix: &str) -> Resto
 pub(super) async fn run(job: &Job, work: &RestoreWork, asked: &v1::Rollback) -> Result<AttemptSuccess, JobError> {
     let warning = match Box::pin(roll_back(job, work, asked)).await? {
         Ok(success) => return Ok(success),
+        // ◆ New images would leave the VM's own disks unfinished for good, and the cause may be the last attempt's dying client.
+        Err(Obstacle(why)) if has_begun(job, work, asked) => {
+            return Err(LiveError::Provider {
+                kind: Kind::Retry,
+                message: format!("the rollback has begun to write, and cannot go on now: {why}"),
+                hint: String::from("cancel the job, and use --overwrite to give the VM new images"),
+            }
+            .into());
+        }
         Err(obstacle) => obstacle.warning(),
     };
     tracing::warn!("{warning}");
@@ -91,6 +98,15 @@ pub(super) async fn run(job: &Job, work: &RestoreWork, asked: &v1::Rollback) -> 
         report.warnings.insert(0, warning);
     }
     Ok(success)
+}
+
+/// Whether an earlier attempt has left a disk unfinished.
+fn has_begun(job: &Job, work: &RestoreWork, asked: &v1::Rollback) -> bool {
+    let unfinished = job.vaults.unfinished().noted();
+    !asked.safety_point.is_empty()
+        && unfinished
+            .iter()
+            .any(|entry| entry.mark.point == work.point.to_string())
 }
 
 async fn roll_back(
@@ -118,10 +134,11 @@ async fn roll_back(
         }
     }
     let checked = async { judged(Box::pin(check_saved(&rollback, &reader, work, asked)).await) };
-    if let Err(obstacle) = job.unless_stopped(checked).await? {
-        return Ok(Err(obstacle));
-    }
-    rollback.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    let warnings = match job.unless_stopped(checked).await? {
+        Ok(unsaved) => [rollback.warnings.clone(), unsaved].concat(),
+        Err(obstacle) => return Ok(Err(obstacle)),
+    };
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     job.unless_stopped(rollback.begin()).await?;
     let targets = Targets::Paths(Existing::InPlace, &rollback.access);
     let mut written = Box::pin(restore::write(
@@ -132,8 +149,9 @@ async fn roll_back(
         false,
     ))
     .await?;
-    job.unless_stopped(rollback.finish()).await?;
-    written.report.warnings.extend(rollback.warnings.clone());
+    job.unless_stopped(rollback.finish(asked.safety_point.is_empty()))
+        .await?;
+    written.report.warnings.extend(warnings);
     (written.report.devices, written.report.rolled_back) = (rollback.devices(), true);
     Ok(Ok(written.into()))
 }
@@ -143,7 +161,7 @@ async fn check_saved(
     reader: &Arc<VaultReader>,
     work: &RestoreWork,
     asked: &v1::Rollback,
-) -> Result<(), RollbackError> {
+) -> Result<Vec<String>, RollbackError> {
     let (Ok(point), Ok(hash)) = (asked.safety_point[..].try_into(), asked.safety_manifest[..].try_into()) else {
         return rollback.check_saved(reader, None).await;
     };

@@ -66,9 +66,10 @@ fn end_start_if_host_failed(error: JobError) -> JobError {
 pub(super) async fn run(job: &Job, work: &v1::SiteWork) -> Result<AttemptSuccess, JobError> {
     let task = SiteTask::of(&work.task).ok_or(JobError::Unable("recovery"))?;
     let vms = work.machines.iter().map(Vm::of).collect::<Result<Vec<_>, _>>()?;
-    if matches!(task, SiteTask::Start | SiteTask::Restart) {
-        host(job, work)?.cancel_rehearsals().await;
-    }
+    let real_start = match task {
+        SiteTask::Start | SiteTask::Restart => Some(host(job, work)?.cancel_rehearsals().await),
+        _ => None,
+    };
     match (work.operation(task), vms.as_slice()) {
         (SiteOperation::Start { .. }, [vm]) => {
             let process = vm.point.map(|(point, _)| (job.lease.id.job, point));
@@ -84,6 +85,8 @@ pub(super) async fn run(job: &Job, work: &v1::SiteWork) -> Result<AttemptSuccess
             }
             let reader = job.open_vault().await?.reader(None);
             let begun = Box::pin(job.unless_stopped(Promotion::begin(&host, vm, &reader, streams).boxed())).await;
+            // A VM that streams starts within seconds, but its job lasts for hours.
+            drop(real_start);
             match begun.map_err(|error| match error {
                 JobError::Recovery(why) | JobError::Site { why, .. } if streams => JobError::Streaming(why),
                 other => end_start_if_host_failed(other),

@@ -292,9 +292,10 @@ impl Services {
                         target,
                         machine,
                     };
-                    match is_rollback && own_target::may_roll_back(state, &seen.0, point, worker) {
+                    match is_rollback && state.has_damage_tables() {
                         true => Work::Rollback(RollbackJob {
                             restore,
+                            is_elsewhere: own_target::is_elsewhere(state, &seen.0, point, worker),
                             safety_point: None,
                         }),
                         false => Work::RestoreMachine(restore),

@@ -47,7 +47,7 @@ impl Services {
                 let vault = found(state.vaults().get(&id), "vault", id)?;
                 let host = convert::worker_name(state, worker);
                 let restore = match machine.clone() {
-                    Some(machine) if is_rollback && own_target::may_roll_back(state, presence, point, worker) => {
+                    Some(machine) if is_rollback && state.has_damage_tables() => {
                         let (host, target, machine) = (
                             host.clone(),
                             target.clone(),
@@ -61,6 +61,7 @@ impl Services {
                         };
                         RollbackJob {
                             restore,
+                            is_elsewhere: own_target::is_elsewhere(state, presence, point, worker),
                             safety_point: None,
                         }
                         .message(state, id)

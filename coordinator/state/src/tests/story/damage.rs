@@ -4,10 +4,13 @@ use super::*;
 use crate::access::AccessChange;
 use crate::accounting::{MissingPoint, Unaccounted};
 use crate::damage::{DAMAGE_FORM, Reading};
+use crate::disk_records::DiskRecords;
+use crate::extensions::Extension;
 use crate::integrity::Risk;
 use crate::observations::Observation;
 use crate::tagged::Tagged;
 use crate::tests::verify_results::{damage as frames, found};
+use crate::work::RollbackJob;
 
 pub(in super::super) fn damage() -> (Vec<Entry>, Bench) {
     let (_, mut bench) = observations();
@@ -63,6 +66,7 @@ pub(in super::super) fn damage() -> (Vec<Entry>, Bench) {
         )),
     );
     remove_with_unwritten_hold(&mut bench, worker);
+    roll_back(&mut bench, vault, worker);
     (bench.log.take().unwrap(), bench)
 }
 
@@ -84,4 +88,54 @@ fn remove_with_unwritten_hold(bench: &mut Bench, worker: WorkerId) {
     bench.does(Command::Hold { point, reason });
     bench.does(Command::Access(AccessChange::Quota(vault, Some(1 << 30))));
     bench.does(Command::RemoveVault { vault });
+}
+
+/// A safety point counts as no backup, and the second attempt of its job learns of it.
+fn roll_back(bench: &mut Bench, vault: VaultId, worker: WorkerId) {
+    let (item, point, safety) = (item_id(119), point_id(1190), point_id(1191));
+    let spec = item_spec("rolled-back", vault);
+    bench.does(Command::Protect { item, spec, also: true });
+    let job = bench.queue(JobSpec {
+        vault,
+        ..backup_of(item)
+    });
+    let leased = bench.lease(job, worker);
+    let outcome = Outcome::Backup(committed(&bench.state, point));
+    let disks = Extension::Disks(DiskRecords(vec![(item, Tagged::default())]));
+    bench.by(
+        Actor::Worker(worker),
+        Bench::completion(leased, outcome).extended(Some(disks)),
+    );
+    let backed_up = bench.state.items().get(&item).unwrap().last_success;
+    bench.pass(1000);
+
+    let restore = MachineRestoreJob {
+        point,
+        host: String::from("scrubber"),
+        target: restore_of(point, "", "/images/web/").work.restore().unwrap().2.clone(),
+        machine: MachineTarget {
+            name: String::from("web"),
+            same_identity: true,
+            networks: BTreeMap::new(),
+            start: false,
+        },
+    };
+    let work = Work::Rollback(RollbackJob {
+        restore,
+        is_elsewhere: false,
+        safety_point: None,
+    });
+    let job = bench.queue(JobSpec {
+        vault,
+        work,
+        ..backup_of(item)
+    });
+    let leased = bench.lease(job, worker);
+    bench.completes(leased, Outcome::Backup(committed(&bench.state, safety)));
+    assert!(!bench.is_visible(safety) && bench.state.newest_point(item) == Some(point));
+    assert_eq!(bench.state.items().get(&item).unwrap().last_success, backed_up);
+    let work = &bench.state.jobs().get(&job).unwrap().spec.work;
+    assert!(work.rollback().unwrap().safety_point == Some(safety) && !work.writes_packs());
+    let leased = bench.lease(job, worker);
+    bench.completes(leased, Outcome::Done { counts: counts(0) });
 }

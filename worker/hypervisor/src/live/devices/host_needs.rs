@@ -35,12 +35,36 @@ pub fn exclusive(definition: &Element) -> Vec<String> {
             "serial" if value("source", "mode") == Some("bind") => format!("port {}", value("source", "service")?),
             "vsock" if value("cid", "auto") != Some("yes") => format!("vsock address {}", value("cid", "address")?),
             "interface" => format!("interface {}", tap(device)?),
-            "hostdev" => host_device(device)?.display().to_string(),
+            "hostdev" if device.at("source/adapter").is_none() => host_device(device)?.display().to_string(),
             _ => return None,
         })
     };
     let devices = definition.children("devices").flat_map(Element::elements);
     devices.filter_map(of_device).collect()
+}
+
+/// The USB devices without which the VM does not start. Each has the values that files of its directory in `/sys` must have.
+pub fn usb_devices(definition: &Element) -> Vec<[(&'static str, String); 2]> {
+    let of_source = |source: &Element| {
+        let id = |name| {
+            Some(
+                source
+                    .child(name)?
+                    .attribute("id")?
+                    .trim_start_matches("0x")
+                    .to_lowercase(),
+            )
+        };
+        let number = |name| Some(source.child("address")?.attribute(name)?.to_owned());
+        match id("vendor").zip(id("product")) {
+            Some((vendor, product)) => Some([("idVendor", vendor), ("idProduct", product)]),
+            None => Some([("busnum", number("bus")?), ("devnum", number("device")?)]),
+        }
+    };
+    let devices = super::of_kind(definition, "hostdev").filter(|device| device.attribute("type") == Some("usb"));
+    let sources = devices.filter_map(|device| device.child("source"));
+    let needed = sources.filter(|source| source.attribute("startupPolicy") != Some("optional"));
+    needed.filter_map(of_source).collect()
 }
 
 /// The name of the interface that libvirt must create for a card.
@@ -86,8 +110,14 @@ fn of_device(device: &Element) -> Vec<Option<PathBuf>> {
     }
 }
 
-/// The entry in `/sys` of a PCI device or a mediated device.
+/// The entry in `/sys` of a PCI device, a mediated device or a SCSI adapter.
 fn host_device(device: &Element) -> Option<PathBuf> {
+    if let Some(adapter) = device
+        .at("source/adapter")
+        .and_then(|adapter| adapter.attribute("name"))
+    {
+        return Some(Path::new("/sys/class/scsi_host").join(adapter.strip_prefix("scsi_").unwrap_or(adapter)));
+    }
     let address = device.at("source/address")?;
     let number = |name| u32::from_str_radix(address.attribute(name)?.strip_prefix("0x")?, 16).ok();
     Some(PathBuf::from(match device.attribute("type")? {
