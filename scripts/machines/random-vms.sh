@@ -2,6 +2,8 @@
 # Makes VMs with random devices and storage at site a, and lets site b lack random things for them. The same seed gives the same VMs.
 # Source it after sites.sh, in WORK. A VM that lacks something gets the file NAME.lack, with the command that mends that.
 
+set -euo pipefail
+
 : "${images:?source sites.sh first}"
 ceph_secret=2a5b08e4-3dca-4ff9-9cd1-40389758d081
 

@@ -41,7 +41,12 @@ async fn a_rollback_writes_into_the_present_disks_and_its_safety_point_undoes_it
     let good = story.back_up("web").await;
     let mut then = story.host.now("web").await;
     story.host.write("web", 0, 4096, vec![2; 4096]).await;
-    assert!(preview(&story, "web").await.refused.contains("already has VM web"));
+    assert!(
+        preview(&story, "web")
+            .await
+            .refused
+            .contains("VM web, and it is not shut off")
+    );
     story.host.power_off("web").await;
     story.host.add_disk("web", SIZE).await;
     let wrong = story.host.now("web").await;

@@ -11,7 +11,8 @@ use super::world::{A, B, World, now};
 
 fn packs(store: &Path) -> BTreeSet<PathBuf> {
     let entries = |folder: PathBuf| folder.read_dir().unwrap().map(|entry| entry.unwrap().path());
-    entries(store.join("packs")).flat_map(entries).collect()
+    let sessions = entries(store.join("packs")).flat_map(entries);
+    sessions.flat_map(entries).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -27,7 +27,9 @@ pub(crate) struct Rehearsed {
 }
 
 fn now() -> i64 {
-    jiff::Timestamp::now().as_second()
+    tresor_worker_host::clock::now()
+        .parse()
+        .map_or(0, jiff::Timestamp::as_second)
 }
 
 fn is_recent(time: Option<i64>, lifetime: i64) -> bool {

@@ -271,7 +271,7 @@ fn shown(job: Job, (host, path): (String, String), machine: Option<String>) -> R
 fn rollback_text(shown: &RestoreOutput) -> String {
     let written = shown.disks.iter().flatten().map(|disk| disk.bytes_written).sum();
     let mut text = human::plain(&format!(
-        "rolled {} on {} back to point {}: {} written into its disks, in {}",
+        "rolled {} on {} back to point {}: {} written into its disks (zeros not counted), in {}",
         shown.item.as_deref().unwrap_or_default(),
         shown.host,
         shown.point,

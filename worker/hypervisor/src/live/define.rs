@@ -458,8 +458,15 @@ pub(super) async fn check_room(
             continue;
         }
         let is_itself = known.name == name && other == machine;
-        if !(is_itself && replaces && hypervisor.state(other).await? == VmRunState::Off) {
+        if !(is_itself && replaces) {
             return Err(LiveError::Taken(known.name));
+        }
+        if hypervisor.state(other).await? != VmRunState::Off {
+            return Err(LiveError::Provider {
+                kind: Kind::Invalid,
+                message: format!("this host already has VM {name}, and it is not shut off"),
+                hint: format!("stop it with `virsh shutdown {name}`, and repeat this command"),
+            });
         }
         // ◆ It would resume on the restored disks, or on its old ones until its next power cycle.
         if hypervisor.saved().await?.contains(&machine) {

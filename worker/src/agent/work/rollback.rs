@@ -26,6 +26,8 @@ use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::RestoreWork;
 
+const SAFETY_POINT_ATTEMPTS: u32 = 3;
+
 /// Why a VM gets new images.
 pub(in crate::agent) struct Obstacle(String);
 
@@ -197,10 +199,28 @@ async fn make_safety_point(
         },
     };
     match Box::pin(site::back_up_without_parent(job, request)).await {
+        Err(error) if is_worth_retrying(error.kind(), job.lease.attempt) => Err(error),
         Err(error) if !job.stop.token().is_cancelled() => Ok(Err(Obstacle(format!(
             "their safety point has failed: {}",
             chain(&error)
         )))),
         result => result.map(Ok),
+    }
+}
+
+/// A passing error must not cost the VM its rollback. But a store that stays unwritable must not block its restore.
+fn is_worth_retrying(kind: Kind, attempt: u32) -> bool {
+    matches!(kind, Kind::Retry | Kind::Fenced) && attempt < SAFETY_POINT_ATTEMPTS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_safety_point_is_retried_only_after_passing_errors_and_not_for_ever() {
+        let retried = |kind| Vec::from_iter((1..=4).filter(|attempt| is_worth_retrying(kind, *attempt)));
+        assert_eq!(retried(Kind::Retry), [1, 2]);
+        assert!(retried(Kind::Invalid).is_empty());
     }
 }

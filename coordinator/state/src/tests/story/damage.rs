@@ -93,6 +93,13 @@ fn remove_with_unwritten_hold(bench: &mut Bench, worker: WorkerId) {
 /// A safety point counts as no backup, and the second attempt of its job learns of it.
 fn roll_back(bench: &mut Bench, vault: VaultId, worker: WorkerId) {
     let (item, point, safety) = (item_id(119), point_id(1190), point_id(1191));
+    let findings_seen = bench.state.vaults().get(&vault).unwrap().findings;
+    let made = |state: &State, point| {
+        Outcome::Backup(CommittedPoint {
+            findings_seen,
+            ..committed(state, point)
+        })
+    };
     let spec = item_spec("rolled-back", vault);
     bench.does(Command::Protect { item, spec, also: true });
     let job = bench.queue(JobSpec {
@@ -100,7 +107,7 @@ fn roll_back(bench: &mut Bench, vault: VaultId, worker: WorkerId) {
         ..backup_of(item)
     });
     let leased = bench.lease(job, worker);
-    let outcome = Outcome::Backup(committed(&bench.state, point));
+    let outcome = made(&bench.state, point);
     let disks = Extension::Disks(DiskRecords(vec![(item, Tagged::default())]));
     bench.by(
         Actor::Worker(worker),
@@ -131,7 +138,7 @@ fn roll_back(bench: &mut Bench, vault: VaultId, worker: WorkerId) {
         ..backup_of(item)
     });
     let leased = bench.lease(job, worker);
-    bench.completes(leased, Outcome::Backup(committed(&bench.state, safety)));
+    bench.completes(leased, made(&bench.state, safety));
     assert!(!bench.is_visible(safety) && bench.state.newest_point(item) == Some(point));
     assert_eq!(bench.state.items().get(&item).unwrap().last_success, backed_up);
     let work = &bench.state.jobs().get(&job).unwrap().spec.work;
