@@ -362,8 +362,8 @@ async fn check_data(vm: &Vm, start: &Promotion<'_>, reader: &Arc<VaultReader>) -
     .await?;
     if let Some(finding) = report.findings.iter().find(|finding| finding.harms.contains(&point)) {
         return fail(format!(
-            "the store here cannot restore point {point}: {}: {}",
-            finding.object, finding.what
+            "the store here cannot restore point {point}: {}; `tresor vault store verify` at the primary repairs this store",
+            finding.what
         ));
     }
     Ok(())

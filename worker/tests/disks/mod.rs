@@ -186,8 +186,10 @@ impl Holder {
             .spawn()
             .unwrap();
         let holder = Self(child);
+        // The daemon listens before its export locks the image, but it greets only afterwards.
         eventually("the daemon takes the image", || {
-            std::os::unix::net::UnixStream::connect(&socket).is_ok()
+            let connected = std::os::unix::net::UnixStream::connect(&socket);
+            connected.is_ok_and(|mut daemon| std::io::Read::read_exact(&mut daemon, &mut [0]).is_ok())
         });
         holder
     }

@@ -42,9 +42,12 @@ struct RestoreOutput {
     requests: Requests,
     elapsed_ms: u64,
     /// The restore has written into the VM's present disks.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     rolled_back: bool,
     /// The point with the VM as it was before its rollback.
+    #[serde(skip_serializing_if = "Option::is_none")]
     safety_point: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     devices: Vec<DevicePlan>,
 }
 

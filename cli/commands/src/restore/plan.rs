@@ -48,7 +48,9 @@ pub(super) struct PreviewOutput {
     #[serde(skip_serializing_if = "Option::is_none")]
     key_access: Option<String>,
     /// The restore would write into the VM's present disks, after a safety point.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     rolls_back: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     devices: Vec<DevicePlan>,
 }
 
