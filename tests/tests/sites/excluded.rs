@@ -6,8 +6,8 @@ use tresor_proto::v1;
 use tresor_worker::live::domain::Domain;
 use tresor_worker::live::hypervisor::Hypervisor as _;
 
-use super::site::{Site, VM};
-use super::world::{A, B, World, read_image};
+use super::site::{PLAN, Site, VM};
+use super::world::{A, B, World, now, read_image};
 use crate::in_process::key;
 
 const SIZE: usize = 1 << 20;
@@ -58,6 +58,17 @@ async fn a_plan_must_accept_an_excluded_disk_and_a_failback_finds_it_unchanged()
         plan.state == "not ready" && plan.problems.concat().contains(setting),
         "{plan:?}"
     );
+    world.replicate(A).await;
+    let (a, b) = (&world.sites[A], &world.sites[B]);
+    let is_previewed = async |_: &_| {
+        let failover = Some(v1::StartFailoverRequest {
+            name: PLAN.into(),
+            ..now()
+        });
+        let preview = call!(b, preview_failover, PreviewFailoverRequest { failover });
+        preview.unwrap().problems.concat().contains(setting)
+    };
+    b.until("its preview names the exclusion", is_previewed).await;
     let toml = format!("{setting}\n{}", plan.files[&plan.version]);
     call!(
         a,

@@ -22,7 +22,8 @@ pub fn unaccepted(state: &State, plan: &Plan, items: impl IntoIterator<Item = It
     let text = LazyCell::new(|| toml::from_str::<PlanText>(&plan.text).unwrap_or_default());
     let mut found = Vec::new();
     for id in items {
-        for pattern in &state.exclusions_to_accept(id) {
+        let patterns = state.exclusions_to_accept(id);
+        for pattern in &patterns {
             let name = state.items().get(&id).map_or("", |item| &item.spec.name);
             let accepted = text
                 .excluded_disks
@@ -31,7 +32,7 @@ pub fn unaccepted(state: &State, plan: &Plan, items: impl IntoIterator<Item = It
             if !pattern.is_portable() {
                 found.push((id, format!("{name} excludes {pattern}, but its paths differ at the other site; exclude the disk by target or serial")));
             } else if !accepted.unwrap_or_default().contains(pattern) {
-                let setting = format!("excluded_disks.{name:?} = [{:?}]", pattern.to_string());
+                let setting = format!("excluded_disks.{name:?} = {:?}", DiskPattern::texts(&patterns));
                 found.push((
                     id,
                     format!(

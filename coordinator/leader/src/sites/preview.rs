@@ -8,7 +8,7 @@ use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_vocabulary::values::PlanConditionKind;
 
-use super::{Gap, SiteView};
+use super::{Gap, SiteView, exclusions};
 
 #[doc(hidden)]
 impl SiteView<'_> {
@@ -30,6 +30,8 @@ impl SiteView<'_> {
             machines = self.placement().into_iter().map(planned).collect();
         }
         let mut problems = Vec::from_iter(gaps.iter().map(Gap::to_string));
+        let unaccepted = exclusions::unaccepted(self.state, plan, self.site.record.members.keys().copied());
+        problems.extend(unaccepted.into_iter().map(|(_, problem)| problem));
         if self.is_standby() && !options.uses_old_disks {
             problems.extend(
                 self.readiness(plan)
