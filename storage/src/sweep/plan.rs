@@ -183,7 +183,7 @@ pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64,
                 let reason = match () {
                     () if (input.damaged)(pack) => Some(CondemnReason::Damaged),
                     () if forgotten.contains_key(&pack) => Some(CondemnReason::Forgotten),
-                    // Even a nearly empty small pack waits for others. It wastes little, and short frames skew its estimate.
+                    // Even a nearly empty small pack waits for others, because it wastes little.
                     () if length < SMALL => Some(CondemnReason::Small),
                     () if share < NEEDED_MIN => Some(CondemnReason::PartlyNeeded),
                     () => None,

@@ -20,7 +20,7 @@ use futures::{StreamExt, TryStreamExt};
 use tresor_vocabulary::ids::PointId;
 
 use super::{Moved, finished, put, read};
-use crate::bounds::{FRAME_PLAIN_TARGET, GRAIN, RECIPE_FRAME_TARGET};
+use crate::bounds::GRAIN;
 use crate::error::{Error, ErrorContext, FormatError, Result};
 use crate::ids::{ListId, Location, PackId, Writer};
 use crate::index::rebuild::PackList;
@@ -99,14 +99,13 @@ pub struct FrameNeeds {
 impl FrameNeeds {
     /// Estimates the stored bytes of the live pieces.
     ///
-    /// The plaintext size of an unread frame is unknown, so this assumes a full frame. A short frame then counts as mostly empty.
-    /// That is intended, because moving its pieces puts them into full frames.
+    /// The plaintext size of an unread frame is unknown. It is at least the stored length, and reaches the last mark.
+    /// So the estimate is too high if the frame's end is dead, but no live frame counts as garbage.
     pub fn bytes(&self) -> u64 {
-        let full = match self.is_recipe {
-            true => RECIPE_FRAME_TARGET as u64,
-            false => FRAME_PLAIN_TARGET as u64 / u64::from(GRAIN),
-        };
-        u64::from(self.length) * self.places.count().min(full) / full
+        let unit = if self.is_recipe { 1 } else { GRAIN };
+        let marked_end = self.places.ranges().last().map_or(1, |(_, end)| end);
+        let places = marked_end.max(self.length / unit);
+        u64::from(self.length) * self.places.count() / u64::from(places)
     }
 }
 
@@ -584,13 +583,13 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_added_once_and_frames_count_as_full_ones() {
+    fn pieces_are_added_once_and_a_frame_reaches_its_last_mark() {
         let mut needs = PackNeeds::new(pack(1));
         assert!(needs.add(at(1, 3), false, 4).unwrap());
         assert!(!needs.add(at(1, 3), false, 4).unwrap());
         assert!(needs.has(at(1, 3)) && !needs.has(at(1, 7)));
         assert!(needs.add(at(1, 7), false, 92).unwrap());
-        assert_eq!(needs.bytes(), 50, "96 of 192 grains of a frame with 100 bytes");
+        assert_eq!(needs.bytes(), 96, "96 of at least 99 grains of a frame with 100 bytes");
         assert!(
             needs.add(at(1, 3), true, 4).is_err(),
             "a frame holds chunks, or leaves and nodes"

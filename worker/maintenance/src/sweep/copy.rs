@@ -2,7 +2,8 @@
 //!
 //! Pieces are copied in the order in which restores of the newest points read them, so that those restores read sequentially.
 //!
-//! A chunk that also reads correctly from a good pack is not copied; that location is recorded instead. If a piece cannot be read, its pack stays.
+//! Chunks that also fill a frame of a good pack, and read correctly there, are not copied; that location is recorded instead.
+//! If a piece cannot be read, its pack stays.
 //! ◆ Leaves and nodes are copied as they are: another copy of a leaf has other hints, which the marks did not see.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -10,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use tresor_storage::bounds::{FRAME_CHUNKS_PLAIN_MAX, FRAME_PLAIN_TARGET};
+use tresor_storage::bounds::{FRAME_CHUNKS_PLAIN_MAX, FRAME_PLAIN_TARGET, GRAIN};
 use tresor_storage::ids::{ChunkId, Location, PackId};
 use tresor_storage::index::LookupResult;
 use tresor_storage::pack::PACK_ROOM;
@@ -190,6 +191,17 @@ fn read_ahead(pieces: &[Piece]) -> usize {
     pieces.iter().take_while(fits).count().max(1)
 }
 
+/// Whether duplicates make up at least half of their frame, as far as its length and their places show.
+///
+/// A backup stores scattered chunks again on purpose. A redirect to their old frames would undo that.
+fn fill_their_frame(duplicates: &[(Piece, Location)]) -> bool {
+    let end = |(piece, at): &(Piece, Location)| {
+        (at.place as usize * GRAIN as usize + piece.length).max(at.frame_length as usize)
+    };
+    let bytes: usize = duplicates.iter().map(|(piece, _)| piece.length).sum();
+    duplicates.iter().all(|duplicate| 2 * bytes >= end(duplicate))
+}
+
 /// Piece contents by old location. None: unreadable.
 type Read = BTreeMap<Location, Option<Bytes>>;
 
@@ -299,6 +311,7 @@ impl<'a> Mover<'a> {
         }
         let reads: Vec<_> = duplicates
             .into_values()
+            .filter(|frame| fill_their_frame(frame))
             .map(|frame| self.intact_duplicates(frame))
             .collect();
         let found = Box::pin(stream::iter(reads).buffer_unordered(READS)).concat().await;

@@ -6,8 +6,8 @@ use futures::TryStreamExt as _;
 use tresor_storage::Error;
 use tresor_storage::ids::PackId;
 use tresor_storage::sweep::{
-    MarkSet, Moved, PlanInput, PlannedList, StepResult, StepResultWriter, VaultListing, plan_list, put_list,
-    read_papers,
+    List, MarkSet, Moved, PackStatus, PlanInput, PlannedList, StepResult, StepResultWriter, VaultListing, plan_list,
+    put_list, read_papers,
 };
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
@@ -162,8 +162,10 @@ async fn make(
     // Marks can be reused only by the second of two back-to-back runs.
     let is_alone = work.step == SweepStep::Alone;
     let has_moved = is_alone && !found.moved.is_empty();
-    let puts_marks = is_alone && !reuses_marks && !work.urgent && work.ripe == u64::MAX && !has_moved;
-    said.has_marks = reuses_marks || puts_marks || !is_alone;
+    // Marks have the order of the newest points only for packs that were already condemned. So a run that moves data marks anew.
+    let is_move_next = in_place(|| condemns_live_data(&list, &marked))?;
+    let puts_marks = is_alone && !reuses_marks && !work.urgent && work.ripe == u64::MAX && !has_moved && !is_move_next;
+    said.has_marks = !is_move_next && (reuses_marks || puts_marks || !is_alone);
     list.points = marked.points().clone();
 
     // ◆ Write all step results before the list, so that every reader of the list finds the moved pieces.
@@ -183,6 +185,16 @@ async fn make(
     put_list(&engine.vault, &list).await?;
     engine.check_claim().await?;
     Ok(said)
+}
+
+fn condemns_live_data(list: &List, marked: &MarkSet) -> Result<bool, Error> {
+    for needs in marked.needs() {
+        let (layer, needs) = needs?;
+        if layer == 0 && list.standing(needs.pack) == (PackStatus::Struck { at: 0 }) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Decides which packs are good, condemned or gone. Also returns the bytes moved: 0 only if nothing was moved.

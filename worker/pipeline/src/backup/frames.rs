@@ -28,6 +28,17 @@ pub(super) fn queue(cores: usize) -> usize {
     (2 * cores).max(8)
 }
 
+/// Target plaintext size of a frame of scattered changes. Their chunks die one by one, and a reader fetches the whole frame for the last.
+const SCATTERED_FRAME_TARGET: usize = 128 << 10;
+
+/// The frame size for a leaf's new chunks. Large frames compress better.
+fn frame_target(leaf: &NewLeaf) -> usize {
+    match leaf.is_update && 2 * leaf.new_grains() < leaf.data_grains() {
+        true => SCATTERED_FRAME_TARGET,
+        false => FRAME_PLAIN_TARGET,
+    }
+}
+
 /// Space for the table before a frame's chunks: a whole page, so that the chunks are page-aligned.
 const HEAD: usize = 4096;
 
@@ -118,6 +129,8 @@ pub(super) struct Frames {
     pub(super) backlog: watch::Sender<UploadPressure>,
     progress: Arc<Progress>,
     ticket: u64,
+    /// The most plaintext of the open frame.
+    target: usize,
     table: PiecesBuilder,
     ids: Vec<ChunkId>,
     body: Option<Body>,
@@ -157,6 +170,7 @@ impl Frames {
             ),
             progress,
             ticket: 0,
+            target: FRAME_PLAIN_TARGET,
             table: PiecesBuilder::new(FrameKind::Data),
             ids: Vec::new(),
             body: None,
@@ -220,6 +234,11 @@ impl Frames {
 
     /// Moves a leaf's new chunks into frames, so that the leaf holds no more data. Chunks that other sessions are storing stay reserved.
     async fn fill(&mut self, leaf: &mut NewLeaf) -> Result<(), PackerGone> {
+        let target = frame_target(leaf);
+        if target != self.target && leaf.new_grains() > 0 {
+            self.flush().await?;
+            self.target = target;
+        }
         self.loan = Arc::clone(&self.loans).try_acquire_owned().ok().map(Arc::new);
         for run in &mut leaf.runs {
             let (grains, id, data) = match run {
@@ -252,7 +271,7 @@ impl Frames {
 
     /// Adds a chunk to the open frame. Returns the frame's ticket and the chunk's position in it.
     async fn add(&mut self, id: ChunkId, data: Bytes) -> Result<(u64, u32), PackerGone> {
-        if self.table.bytes() + data.len() > FRAME_PLAIN_TARGET {
+        if self.table.bytes() + data.len() > self.target {
             self.flush().await?;
         }
         let body = match &mut self.body {
@@ -361,6 +380,7 @@ mod tests {
         });
         Step::New(NewLeaf {
             patched: None,
+            is_update: false,
             id: id(u32::from(u8::MAX)),
             print: None,
             runs: runs.collect(),
@@ -422,6 +442,7 @@ mod tests {
             });
             let leaf = NewLeaf {
                 patched: None,
+                is_update: false,
                 id: ChunkId([0; 32]),
                 print: None,
                 runs: runs.collect(),

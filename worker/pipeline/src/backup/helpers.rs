@@ -146,7 +146,7 @@ async fn make_range(
     let segments = request.segments;
     let count = segments.end - segments.start;
     steering.progress.set_total(count * SEGMENT);
-    let context = line.context(&request.disk, parent, None)?;
+    let context = line.context(&request.disk, parent, None, None)?;
     let lane = Lane {
         context: Arc::clone(&context),
         changes: None,

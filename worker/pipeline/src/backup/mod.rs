@@ -13,6 +13,7 @@
 //! index slots have moved. `damage` tracks damaged locations. `undeclared` refuses disks of ambiguous format, and `unfinished` refuses
 //! half-restored disks. `attachments` stores small files with a point. `level` chooses the compression level.
 //! `patch` and `grain_cache` store small writes in a vault of format 2, and `format_advice` recommends that format.
+//! `rewrite` chooses the segments that are stored again, because they have become costly to read.
 //! `point_source` and `point_copy` back up a point again.
 
 pub mod attachments;
@@ -37,6 +38,7 @@ mod ranges;
 mod read;
 mod refill;
 mod revalidate;
+mod rewrite;
 mod scrambled;
 mod segment;
 mod segment_buffers;

@@ -23,6 +23,7 @@ use super::plan::usable_changes;
 use super::ranges::Ranges;
 use super::read::Lane;
 use super::revalidate::{self, NewDisk, RevalidationContext};
+use super::rewrite::RewriteBudget;
 use super::write_pipeline::{WritePipeline, writer_of};
 use super::{
     BackupDisk, BackupOutcome, BackupRequest, Engine, Steering, attachments, format_advice, undeclared, unfinished,
@@ -129,8 +130,10 @@ async fn make(
         });
         let cache = engine.grain_cache.as_ref().filter(|_| vault.keyring.is_upgraded);
         let cache = cache.map(|path| GrainCache::new(path, &vault.ids, request.item, &disk.name));
+        let rewrites = parent.clone().zip(parents);
+        let rewrites = rewrites.and_then(|(tree, point)| RewriteBudget::new(tree, &point.time, &request.time));
         lanes.push(Lane {
-            context: line.context(disk, parent, cache)?,
+            context: line.context(disk, parent, cache, rewrites)?,
             changes,
             ranges,
             look: Some(look.clone()),
@@ -154,6 +157,10 @@ async fn make(
     counts.bytes_data = counts.bytes_data.max(1);
     for lane in &lanes {
         live |= line.check_steady(&lane.context).await?;
+        let segments = lane.context.rewrites.as_ref().map_or(0, RewriteBudget::used);
+        if segments > 0 {
+            tracing::info!(disk = %lane.context.disk, segments, "stored fragmented segments again, to keep restores fast");
+        }
     }
     if let Some(when_read) = &request.when_read {
         request.files.extend(when_read.all_read().await?);

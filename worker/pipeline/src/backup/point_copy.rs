@@ -17,12 +17,13 @@ use tresor_vocabulary::ids::PointId;
 use tresor_worker_disk::source::buffer;
 use tresor_worker_host::extent::Extent;
 
+use super::point_source::PointSource;
 use super::{BackupDisk, BackupRequest, Changes, attachments, point_source};
 use crate::error::WorkerError;
 use crate::point_disk::{Piece, PointDisk};
 
-/// The frame cache for the source. A point has frames of many nights, and each of those serves several segments.
-pub const SOURCE_CACHE_BYTES: usize = 96 << 20;
+/// The frame cache for the source. Leaves are read twice, up to 2 GiB of the disk apart.
+pub const SOURCE_CACHE_BYTES: usize = 32 << 20;
 /// The names of the attachments that describe a copy begin with this.
 const PREFIX: &str = "copy/";
 /// The attachment with the ids of the vault, item and point that were copied.
@@ -55,7 +56,10 @@ pub async fn request(
         for (disk, stored) in request.disks.iter_mut().zip(&origin.disks) {
             let (name, leaves) = (format!("{PREFIX}leaves/{}", disk.name), leaf_ids(source, stored).await?);
             if let Some(before) = earlier_leaf_ids(target, parent.as_ref(), &name).await {
-                disk.changes = Changes::Only(changed_segments(&before, &leaves, stored.root.size));
+                let changed = changed_segments(&before, &leaves, stored.root.size);
+                let segments = changed.iter().map(|extent| extent.offset / SEGMENT).collect();
+                disk.source = Arc::new(PointSource::new(source, origin, stored, Some(segments)));
+                disk.changes = Changes::Only(changed);
             }
             request.files.push((name, leaves));
         }

@@ -1,16 +1,21 @@
 //! A point as the source of a backup.
 
+mod read_ahead;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::BytesMut;
+use tokio::sync::Mutex;
+use tresor_storage::bounds::{DISKS_AT_ONCE, SEGMENT};
 use tresor_storage::manifest::{Manifest, ManifestDisk};
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::ids::PointId;
 use tresor_worker_disk::source::{DiskFormat, DiskSource, ReadStability, SourceDescription, SourceError, SourceKind};
 use tresor_worker_host::extent::Extent;
 
+use self::read_ahead::{Parts, ReadAhead};
 use super::pipeline::kind_name;
 use super::{BackupDisk, BackupRequest, Changes, Effort, attachments};
 use crate::error::WorkerError;
@@ -20,7 +25,7 @@ use crate::point_disk::{Piece, PointDisk};
 pub async fn request(reader: &Arc<VaultReader>, point: &Manifest, id: PointId) -> Result<BackupRequest, WorkerError> {
     let disks = point.disks.iter().map(|disk| BackupDisk {
         name: disk.name.clone(),
-        source: Arc::new(PointSource::new(reader, point, disk)),
+        source: Arc::new(PointSource::new(reader, point, disk, None)),
         changes: Changes::Unknown,
         follows: None,
         sector_size: disk.sector_size,
@@ -62,18 +67,27 @@ pub fn read_error(error: &WorkerError) -> Option<&tresor_storage::Error> {
 /// A disk of a point, as the source of a backup.
 pub(super) struct PointSource {
     disk: PointDisk,
+    ahead: Mutex<ReadAhead>,
     /// The disk changed while the point was made.
     is_live: bool,
     description: SourceDescription,
 }
 
 impl PointSource {
-    pub(super) fn new(reader: &Arc<VaultReader>, point: &Manifest, disk: &ManifestDisk) -> Self {
+    /// `only` are the segments that will be read, if they are known.
+    pub(super) fn new(
+        reader: &Arc<VaultReader>,
+        point: &Manifest,
+        disk: &ManifestDisk,
+        only: Option<BTreeSet<u64>>,
+    ) -> Self {
+        let memory = read_ahead::MEMORY / point.disks.len().clamp(1, DISKS_AT_ONCE) as u64;
         let kind = [SourceKind::Nbd, SourceKind::BlockDevice]
             .into_iter()
             .find(|kind| kind_name(*kind) == disk.source_kind);
         Self {
             disk: PointDisk::new(Arc::clone(reader), disk.root),
+            ahead: Mutex::new(ReadAhead::new(reader, disk.root, only, memory)),
             is_live: point.live,
             description: SourceDescription {
                 kind: kind.unwrap_or(SourceKind::File),
@@ -126,6 +140,14 @@ impl DiskSource for PointSource {
     }
 
     async fn read(&self, offset: u64, mut buffer: BytesMut) -> Result<BytesMut, SourceError> {
+        let (segment, end) = (offset / SEGMENT, offset + buffer.len() as u64);
+        if end <= (segment + 1) * SEGMENT {
+            let parts = self.ahead.lock().await.segment(segment).await;
+            if let Some(parts) = parts.map_err(|error| self.failed(error))? {
+                fill(&mut buffer, offset, &parts);
+                return Ok(buffer);
+            }
+        }
         let pieces = self.disk.read(offset, buffer.len() as u64).await;
         buffer.clear();
         for piece in pieces.map_err(|error| self.failed(error))? {
@@ -138,11 +160,27 @@ impl DiskSource for PointSource {
     }
 
     async fn finish(&self) -> Result<ReadStability, SourceError> {
+        self.ahead.lock().await.rewind();
         Ok(match self.is_live {
             true => ReadStability::Changed {
                 why: String::from("the saved point was live"),
             },
             false => ReadStability::Steady,
         })
+    }
+}
+
+/// Fills a buffer that begins at `offset` of the disk. What no part covers is a hole.
+fn fill(buffer: &mut [u8], offset: u64, parts: &Parts) {
+    buffer.fill(0);
+    for (at, data) in parts {
+        let (start, end) = (
+            offset.max(*at),
+            (offset + buffer.len() as u64).min(at + data.len() as u64),
+        );
+        if start < end {
+            let within = |base: u64| (start - base) as usize..(end - base) as usize;
+            buffer[within(offset)].copy_from_slice(&data[within(*at)]);
+        }
     }
 }

@@ -1,6 +1,8 @@
 //! Processes one segment: reads, cuts and hashes it, compares it with the parent, and queries the index. Segments run concurrently, in any order.
 
+mod naming;
 mod patching;
+mod rewriting;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use tresor_storage::chunk::recut::{Recut, RecutStep};
 use tresor_storage::chunk::{Cutter, Fingerprint, Fingerprinter, Tile};
 use tresor_storage::ids::{ChunkId, Location};
 use tresor_storage::index::{ChunkIndex, IndexSession, LookupResult};
-use tresor_storage::recipe::{Child, Entry, Leaf, Tree, leaf_id};
+use tresor_storage::recipe::{Child, Entry, Leaf, Tree};
 use tresor_storage::seal::FrameKind;
 use tresor_storage::tasks::finished;
 use tresor_storage::vault::{Vault, VaultReader};
@@ -25,11 +27,13 @@ use tresor_worker_disk::source::DiskSource;
 use tresor_worker_host::extent::Extent;
 use tresor_worker_host::progress::{Lookups, Progress, Stage};
 
+use self::naming::{SegmentVerdict, name_leaf, name_segment};
 use self::patching::Patched;
 use super::cached_fingerprint;
 use super::damage::KnownDamage;
 use super::grain_cache::GrainCache;
 use super::plan::SegmentAction;
+use super::rewrite::RewriteBudget;
 use super::segment_buffers::BufferPool;
 use super::step::{NewLeaf, Run, Step};
 use crate::cores::Cores;
@@ -44,6 +48,8 @@ pub(super) struct DiskContext {
     pub(super) prints: Fingerprinter,
     /// Set if segments may be patched.
     pub(super) grain_cache: Option<GrainCache>,
+    /// Set if costly segments may be stored again.
+    pub(super) rewrites: Option<RewriteBudget>,
     pub(super) source: Arc<dyn DiskSource>,
     pub(super) disk: String,
     pub(super) parent: Option<Arc<Tree>>,
@@ -138,13 +144,7 @@ impl DiskContext {
                 return Ok((step, counts));
             }
             // The parent is of no use here. So read all allocated data, as without a parent.
-            let within = self.extent(&(segment..segment + 1));
-            let allocated = self
-                .source
-                .allocated(within)
-                .await
-                .map_err(|source| self.source_error(source))?;
-            todo = super::plan::plan_read(&allocated, segment, within.length);
+            todo = self.plan_read(segment).await?;
         }
         let step = match todo {
             SegmentAction::Read(reads) => self.read_whole(segment, &reads, &mut counts).await?,
@@ -154,6 +154,13 @@ impl DiskContext {
             Box::pin(self.check_only_leaf()).await;
         }
         Ok((step, counts))
+    }
+
+    async fn plan_read(&self, segment: u64) -> Result<SegmentAction, WorkerError> {
+        let within = self.extent(&(segment..segment + 1));
+        let allocated = self.source.allocated(within).await;
+        let allocated = allocated.map_err(|source| self.source_error(source))?;
+        Ok(super::plan::plan_read(&allocated, segment, within.length))
     }
 
     pub(super) fn holes(&self, segments: &Range<u64>) -> Step {
@@ -203,13 +210,8 @@ impl DiskContext {
         child.print.filter(|_| self.damage.is_empty())
     }
 
-    async fn read_whole(&self, segment: u64, reads: &[Range<u64>], counts: &mut Counts) -> Result<Step, WorkerError> {
-        if let Some(child) = self.unchanged_in_cache(segment, reads).await {
-            let bytes: u64 = reads.iter().map(|read| read.end - read.start).sum();
-            counts.bytes_read += bytes;
-            self.progress.add_read(bytes);
-            return Ok(self.inherited(segment, child, counts));
-        }
+    /// A whole segment, with zeros between the `reads`.
+    async fn read_ranges(&self, segment: u64, reads: &[Range<u64>], counts: &mut Counts) -> Result<Bytes, WorkerError> {
         let length = self.grains(segment) as usize * GRAIN as usize;
         let mut pooled = self.buffers.take(length);
         let mut rest = std::mem::take(&mut pooled.buffer);
@@ -227,20 +229,30 @@ impl DiskContext {
                 .await
                 .map_err(|e| self.source_error(e))?;
             whole.unsplit(buffer);
-            counts.bytes_read += read.end - read.start;
             at = read.end;
         }
         drop(reading);
         rest[..length - at as usize].fill(0);
         whole.unsplit(rest);
         pooled.buffer = whole;
-        self.progress.add_read(counts.bytes_read);
+        let bytes: u64 = reads.iter().map(|read| read.end - read.start).sum();
+        counts.bytes_read += bytes;
+        self.progress.add_read(bytes);
+        Ok(Bytes::from_owner(pooled))
+    }
 
+    async fn read_whole(&self, segment: u64, reads: &[Range<u64>], counts: &mut Counts) -> Result<Step, WorkerError> {
+        if let Some(child) = self.unchanged_in_cache(segment, reads).await {
+            let bytes: u64 = reads.iter().map(|read| read.end - read.start).sum();
+            counts.bytes_read += bytes;
+            self.progress.add_read(bytes);
+            return Ok(self.inherited(segment, child, counts));
+        }
+        let data = self.read_ranges(segment, reads, counts).await?;
         let child = self.parents_child(segment).await;
-        let data = Bytes::from_owner(pooled);
         let (mut to_cache, mut has_counted_patches) = (None, false);
         if let Some(child) = child.filter(|_| self.vault.keyring.is_upgraded) {
-            match Box::pin(self.patch_whole(segment, child, &data, counts)).await {
+            match Box::pin(self.patch_whole(segment, child, &data, counts)).await? {
                 Patched::Done(step) => return Ok(step),
                 Patched::Not {
                     prints,
@@ -358,6 +370,7 @@ impl DiskContext {
             print: None,
             runs,
             patched: None,
+            is_update: false,
         };
         self.place((segment, child), new, Some(leaf), false, counts)
             .await
@@ -406,6 +419,7 @@ impl DiskContext {
         };
         if let Some(theirs) = &parents_leaf {
             self.inherit(theirs, &mut leaf.runs).await;
+            leaf.is_update = leaf.runs.iter().any(|run| matches!(run, Run::Stored { .. }));
             let bytes = super::format_advice::slightly_changed(self.vault.profile, theirs, &leaf.runs);
             self.slightly_changed.fetch_add(bytes, Ordering::Relaxed);
             if let Some(child) = same
@@ -419,7 +433,7 @@ impl DiskContext {
         counts.bytes_scrambled += parents_leaf.map_or(0, |parent| {
             super::scrambled::count(&parent, &leaf.runs, has_counted_patches)
         });
-        Ok(self.look_up(segment, leaf, counts).await)
+        self.rewrite_or_look_up(segment, leaf, counts).await
     }
 
     /// Asks the index for a leaf and its new chunks.
@@ -449,7 +463,6 @@ impl DiskContext {
         };
         let mut next = || answers.next().map_or(LookupResult::New, |answer| self.believed(answer));
         let answer_of_leaf = next();
-        let (mut holes, mut known) = (0, 0);
         for run in &mut leaf.runs {
             if let Run::New { grains, id, .. } = run {
                 let (grains, id) = (*grains, *id);
@@ -461,6 +474,17 @@ impl DiskContext {
                     LookupResult::New => {}
                 }
             }
+        }
+        self.count_done(segment, &leaf, counts);
+        match self.take_over(segment, &leaf, answer_of_leaf).await {
+            Some(child) => Step::Stored(child),
+            None => Step::New(leaf),
+        }
+    }
+
+    fn count_done(&self, segment: u64, leaf: &NewLeaf, counts: &mut Counts) {
+        let (mut holes, mut known) = (0, 0);
+        for run in &leaf.runs {
             let bytes = u64::from(run.grains()) * u64::from(GRAIN);
             match run {
                 Run::Hole { .. } => holes += bytes,
@@ -474,10 +498,6 @@ impl DiskContext {
         self.progress.add_done(self.length(segment));
         self.progress.add_spared(holes, known);
         counts.bytes_data += self.length(segment).saturating_sub(holes);
-        match self.take_over(segment, &leaf, answer_of_leaf).await {
-            Some(child) => Step::Stored(child),
-            None => Step::New(leaf),
-        }
     }
 
     pub(super) fn is_undamaged(&self) -> bool {
@@ -584,77 +604,6 @@ fn counted(answers: &[LookupResult], asked: usize) -> Lookups {
         }
     }
     said
-}
-
-/// The classification of a segment after it was read.
-enum SegmentVerdict {
-    Hole,
-    Unchanged,
-    New(NewLeaf),
-}
-
-fn name_segment(
-    vault: &Vault,
-    cutter: &Cutter,
-    prints: &Fingerprinter,
-    before: Option<Fingerprint>,
-    data: &Bytes,
-) -> SegmentVerdict {
-    let known = before.map(|before| (before, prints.of(data)));
-    if let Some((before, now)) = known
-        && before == now
-    {
-        return SegmentVerdict::Unchanged;
-    }
-    let runs = cut_and_name(vault, cutter, data);
-    match name_leaf(vault, &runs) {
-        None => SegmentVerdict::Hole,
-        Some(id) => SegmentVerdict::New(NewLeaf {
-            id,
-            print: Some(known.map_or_else(|| prints.of(data), |(_, now)| now)),
-            runs,
-            patched: None,
-        }),
-    }
-}
-
-fn cut_and_name(vault: &Vault, cutter: &Cutter, data: &Bytes) -> Vec<Run> {
-    let mut tiles = Vec::with_capacity(256);
-    cutter.cut(data, true, &mut tiles);
-    let mut at = 0;
-    tiles
-        .into_iter()
-        .map(|tile| {
-            let start = at;
-            at += tile.grains() as usize * GRAIN as usize;
-            match tile {
-                Tile::Hole { grains } => Run::Hole { grains },
-                Tile::Chunk { grains } => {
-                    let data = data.slice(start..at);
-                    Run::New {
-                        grains,
-                        id: vault.ids.chunk(&data),
-                        data,
-                    }
-                }
-            }
-        })
-        .collect()
-}
-
-/// The id of the leaf with these runs, or `None` if all are holes.
-fn name_leaf(vault: &Vault, runs: &[Run]) -> Option<ChunkId> {
-    if runs.iter().all(|run| matches!(run, Run::Hole { .. })) {
-        return None;
-    }
-    let named = runs.iter().map(|run| match run {
-        Run::Hole { grains } => (*grains, None),
-        Run::Stored { grains, id, .. }
-        | Run::New { grains, id, .. }
-        | Run::Reserved { grains, id }
-        | Run::Framed { grains, id, .. } => (u16::from(*grains), Some(*id)),
-    });
-    Some(leaf_id(&vault.ids, named))
 }
 
 /// Whether the recipe nodes above a segment can be read.

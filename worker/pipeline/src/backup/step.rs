@@ -29,9 +29,27 @@ pub(super) struct NewLeaf {
     /// These cover the segment without gaps. With `patched`, they have only its new chunks.
     pub(super) runs: Vec<Run>,
     pub(super) patched: Option<Leaf>,
+    /// It keeps chunks of the parent's leaf.
+    pub(super) is_update: bool,
 }
 
 impl NewLeaf {
+    /// The grains that are no holes.
+    pub(super) fn data_grains(&self) -> u32 {
+        match &self.patched {
+            Some(patched) => patched.by_grain().flatten().count() as u32,
+            None => self.grains_where(|run| !matches!(run, Run::Hole { .. })),
+        }
+    }
+
+    pub(super) fn new_grains(&self) -> u32 {
+        self.grains_where(|run| matches!(run, Run::New { .. }))
+    }
+
+    fn grains_where(&self, test: impl Fn(&Run) -> bool) -> u32 {
+        self.runs.iter().filter(|run| test(run)).map(Run::grains).sum()
+    }
+
     /// The locations of its chunks, in order. `None` if some are not stored yet, or only by this session.
     pub(super) fn places(&self) -> Option<Vec<Location>> {
         let chunks = self.runs.iter().filter(|run| !matches!(run, Run::Hole { .. }));

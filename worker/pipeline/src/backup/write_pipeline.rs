@@ -76,6 +76,7 @@ impl<'a> WritePipeline<'a> {
         disk: &BackupDisk,
         parent: Option<Arc<tresor_storage::recipe::Tree>>,
         grain_cache: Option<super::grain_cache::GrainCache>,
+        rewrites: Option<super::rewrite::RewriteBudget>,
     ) -> Result<Arc<DiskContext>, WorkerError> {
         let vault = self.vault;
         Ok(Arc::new(DiskContext {
@@ -89,6 +90,7 @@ impl<'a> WritePipeline<'a> {
             disk: disk.name.clone(),
             parent,
             grain_cache,
+            rewrites,
             damage: Arc::clone(&self.damage),
             defers: !self.allow_live,
             was_unchanged: AtomicBool::new(false),

@@ -13,9 +13,9 @@ mod guarded;
 mod in_place;
 mod lost;
 mod pending;
-mod pipeline;
+pub(crate) mod pipeline;
 mod place;
-mod plan;
+pub(crate) mod plan;
 mod restore_preview;
 mod scan;
 mod share;
@@ -60,7 +60,7 @@ pub struct RestoreRequest {
     pub in_place: bool,
     /// Finish despite damage, and leave damaged ranges zeroed (new target) or unchanged (in place). Otherwise damage fails the restore.
     pub allow_damage: bool,
-    /// Two frames of a pack with at most this many bytes between them are fetched in one request. It is the store's break-even point.
+    /// Two frames of a pack with more bytes between them never share a request. It is the store's break-even point.
     pub merge_gap: u64,
     /// Cores that decode frames.
     pub cores: usize,
@@ -72,7 +72,7 @@ pub struct RestoreRequest {
 
 /// Gap that is worth fetching on a local store, bytes.
 pub const MERGE_GAP_LOCAL: u64 = 128 << 10;
-/// Gap that is worth fetching over a network, bytes.
+/// The longest gap that may be worth fetching over a network, bytes.
 pub const MERGE_GAP_REMOTE: u64 = 2 << 20;
 
 /// A byte range of the disk that could not be restored.

@@ -206,7 +206,7 @@ fn spawn<T: Send + 'static>(
 }
 
 /// Updates the hints of chunks that garbage collection is known to have moved.
-pub(super) async fn lead_on(reader: &VaultReader, wants: &mut [WantedChunk]) -> Result<(), Error> {
+pub(crate) async fn lead_on(reader: &VaultReader, wants: &mut [WantedChunk]) -> Result<(), Error> {
     let moves = reader.moves();
     if wants.iter().any(|want| moves.has_moved(want.part.hint.pack)) {
         let places = moves.resolve_all(&hints_of(wants)).await?;
@@ -225,7 +225,7 @@ fn lead_to(wants: &mut [WantedChunk], places: Vec<Location>) {
     }
 }
 
-pub(super) fn wants_of(segment: u64, entries: &[Entry]) -> impl Iterator<Item = WantedChunk> + '_ {
+pub(crate) fn wants_of(segment: u64, entries: &[Entry]) -> impl Iterator<Item = WantedChunk> + '_ {
     let mut at = segment * SEGMENT;
     entries.iter().filter_map(move |entry| {
         let offset = at;
@@ -634,7 +634,7 @@ fn holes_of(segment: u64, length: u64, entries: &[Entry]) -> Vec<Extent> {
 }
 
 /// Extracts the wanted chunks from a frame, and verifies their ids. One mismatch fails the frame, whose chunks are then tried one by one.
-fn check_wants(
+pub(crate) fn check_wants(
     reader: &VaultReader,
     pieces: &Pieces,
     frame: &FrameRead,

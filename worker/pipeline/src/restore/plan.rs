@@ -7,40 +7,45 @@ use tresor_storage::bounds::{GRAIN, READ_REQUEST_MAX};
 use tresor_storage::ids::{Location, PackId};
 use tresor_storage::recipe::{Child, Part};
 
+/// A gap up to this length is always read through, because a request's own bytes and time cost as much.
+const GAP_MIN: u64 = 16 << 10;
+/// A plan may have one request for so many restored bytes, beside each pack's first. With headers and recipes, a GiB then takes under 1,000.
+const BYTES_FOR_A_REQUEST: u64 = 3 << 19;
+
 /// A chunk, or a part of one, to restore at a disk offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct WantedChunk {
-    pub(super) offset: u64,
-    pub(super) part: Part,
+pub(crate) struct WantedChunk {
+    pub(crate) offset: u64,
+    pub(crate) part: Part,
 }
 
 impl WantedChunk {
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         u64::from(self.part.grains) * u64::from(GRAIN)
     }
 }
 
 /// A frame with the chunks wanted from it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct FrameRead {
-    pub(super) at: Location,
+pub(crate) struct FrameRead {
+    pub(crate) at: Location,
     /// Ascending by disk offset.
-    pub(super) wants: Vec<WantedChunk>,
+    pub(crate) wants: Vec<WantedChunk>,
     /// Set while `PendingFrames` holds the wanted chunks.
     pub(super) ticket: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct PackRead {
-    pub(super) pack: PackId,
-    pub(super) range: Range<u64>,
+pub(crate) struct PackRead {
+    pub(crate) pack: PackId,
+    pub(crate) range: Range<u64>,
     /// Ascending, inside the range.
-    pub(super) frames: Vec<FrameRead>,
+    pub(crate) frames: Vec<FrameRead>,
 }
 
-/// Groups the wanted chunks by pack and frame. Joins frames into one request if the gap is at most `merge_gap`, up to a limit.
+/// Groups the wanted chunks by pack and frame. Joins frames into one request if their gap is short, and never above `merge_gap`.
 /// Requests follow the order in which the disk first needs their packs, so a target is written roughly from start to end.
-pub(super) fn plan_reads(wants: &[WantedChunk], merge_gap: u64) -> Vec<PackRead> {
+pub(crate) fn plan_reads(wants: &[WantedChunk], merge_gap: u64) -> Vec<PackRead> {
     let mut packs: BTreeMap<PackId, (usize, BTreeMap<u32, FrameRead>)> = BTreeMap::new();
     for (position, want) in wants.iter().enumerate() {
         let (_, frames) = packs
@@ -59,7 +64,16 @@ pub(super) fn plan_reads(wants: &[WantedChunk], merge_gap: u64) -> Vec<PackRead>
         .collect();
     ordered.sort_by_key(|(first, ..)| *first);
     // Requests to a local store are cheap, and shorter ones save memory.
-    let request_max = READ_REQUEST_MAX / if merge_gap == super::MERGE_GAP_LOCAL { 2 } else { 1 };
+    let is_local = merge_gap == super::MERGE_GAP_LOCAL;
+    let request_max = READ_REQUEST_MAX / if is_local { 2 } else { 1 };
+    let merge_gap = match is_local {
+        true => merge_gap,
+        false => {
+            let gaps = ordered.iter().flat_map(|(.., frames)| gaps_between(frames));
+            let bytes: u64 = wants.iter().map(WantedChunk::bytes).sum();
+            longest_gap_to_read(gaps.collect(), bytes / BYTES_FOR_A_REQUEST).min(merge_gap)
+        }
+    };
     let mut reads: Vec<PackRead> = Vec::new();
     for (_, pack, frames) in ordered {
         let mut open: Option<PackRead> = None;
@@ -84,6 +98,19 @@ pub(super) fn plan_reads(wants: &[WantedChunk], merge_gap: u64) -> Vec<PackRead>
         reads.extend(open);
     }
     reads
+}
+
+/// The bytes between neighbouring frames of a pack.
+fn gaps_between(frames: &BTreeMap<u32, FrameRead>) -> impl Iterator<Item = u64> + '_ {
+    let neighbours = frames.values().zip(frames.keys().skip(1));
+    neighbours.map(|(frame, next)| u64::from(next - frame.at.frame_offset).saturating_sub(frame.at.frame_length.into()))
+}
+
+/// Spends the `requests` on skipping the longest gaps. That fetches the fewest bytes for this number of requests.
+fn longest_gap_to_read(mut gaps: Vec<u64>, requests: u64) -> u64 {
+    gaps.sort_unstable();
+    let longest = gaps.into_iter().rev().nth(requests as usize);
+    longest.unwrap_or(0).max(GAP_MIN)
 }
 
 /// The first `frames_max` frames that hold these leaves, and the number of leaves before the next frame.
@@ -212,6 +239,22 @@ mod tests {
         assert_eq!(frames(1), (vec![7], 3));
         assert_eq!(frames(2), (vec![7, 8], 5));
         assert_eq!(frames(9), (vec![7, 8, 9], 7));
+    }
+
+    #[test]
+    fn the_requests_that_the_data_allow_skip_the_longest_gaps() {
+        let frames = [0, 200_000, 900_000, 1_300_000];
+        let fetched = |chunks_a_frame: u64| {
+            let wants = frames.map(|frame| (0..chunks_a_frame).map(move |chunk| want(0, frame, chunk)));
+            let reads = plan_reads(
+                &Vec::from_iter(wants.into_iter().flatten()),
+                crate::restore::MERGE_GAP_REMOTE,
+            );
+            Vec::from_iter(reads.into_iter().map(|read| read.range))
+        };
+        assert_eq!(fetched(1).len(), 1);
+        assert_eq!(fetched(24), [0..300_000, 900_000..1_400_000]);
+        assert_eq!(fetched(100).len(), 4);
     }
 
     #[test]

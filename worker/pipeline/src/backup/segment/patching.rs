@@ -37,7 +37,13 @@ struct Change {
 
 impl DiskContext {
     /// Patches a segment that was read in full.
-    pub(super) async fn patch_whole(&self, segment: u64, child: Child, data: &Bytes, counts: &mut Counts) -> Patched {
+    pub(super) async fn patch_whole(
+        &self,
+        segment: u64,
+        child: Child,
+        data: &Bytes,
+        counts: &mut Counts,
+    ) -> Result<Patched, WorkerError> {
         let (keys, all, trusted) = (self.prints.clone(), data.clone(), self.trusted_print(child));
         let compare = move || {
             let print = keys.of(&all);
@@ -46,7 +52,7 @@ impl DiskContext {
         let differs = self.cores.run(compare).await;
         self.was_unchanged.store(differs.is_none(), Ordering::Relaxed);
         let Some((print, prints)) = differs else {
-            return Patched::Done(self.inherited(segment, child, counts));
+            return Ok(Patched::Done(self.inherited(segment, child, counts)));
         };
         let is_same = [print, self.prints.of(prints.as_flattened())]
             .map(Some)
@@ -67,17 +73,17 @@ impl DiskContext {
                 prints: prints.clone(),
                 grains,
             };
-            if let Some(step) = self.patch(segment, (child, parent), change, counts).await {
-                return Patched::Done(step);
+            if let Some(step) = self.patch(segment, (child, parent), change, counts).await? {
+                return Ok(Patched::Done(step));
             }
             // The caller counts the rest.
             counts.bytes_scrambled += in_patches;
             has_counted_patches = true;
         }
-        Patched::Not {
+        Ok(Patched::Not {
             prints,
             has_counted_patches,
-        }
+        })
     }
 
     /// Patches a segment after reading only its dirty grains. The caller has checked the parent for known damage.
@@ -107,7 +113,7 @@ impl DiskContext {
         }
         let print = self.prints.of(prints.as_flattened());
         let change = Change { print, prints, grains };
-        Ok(self.patch(segment, (child, parent), change, counts).await)
+        self.patch(segment, (child, parent), change, counts).await
     }
 
     async fn cached_prints(&self, segment: u64, child: Child) -> Option<GrainPrints> {
@@ -121,10 +127,10 @@ impl DiskContext {
         (child, parent): (Child, Leaf),
         change: Change,
         counts: &mut Counts,
-    ) -> Option<Step> {
+    ) -> Result<Option<Step>, WorkerError> {
         let Change { print, prints, grains } = change;
         if grains.is_empty() {
-            return Some(self.inherited(segment, child, counts));
+            return Ok(Some(self.inherited(segment, child, counts)));
         }
         let (vault, cutter) = (Arc::clone(&self.vault), self.cutter.clone());
         let build = move || {
@@ -136,8 +142,11 @@ impl DiskContext {
                 scrambled::count_grains(&parent, &grains, |entry| entry.part().is_some()),
             ))
         };
-        let (id, leaf, mut runs, scrambled) = self.cores.run(build).await?;
-        self.grain_cache.as_ref()?.put(segment, id, &prints).await;
+        let (Some((id, leaf, mut runs, scrambled)), Some(cache)) = (self.cores.run(build).await, &self.grain_cache)
+        else {
+            return Ok(None);
+        };
+        cache.put(segment, id, &prints).await;
         counts.bytes_scrambled += scrambled;
         // The counts need the length of all holes.
         let grains = leaf.by_grain().filter(Option::is_none).count() as u16;
@@ -147,8 +156,9 @@ impl DiskContext {
             print: Some(print),
             runs,
             patched: Some(leaf),
+            is_update: true,
         };
-        Some(self.look_up(segment, new, counts).await)
+        self.rewrite_or_look_up(segment, new, counts).await.map(Some)
     }
 }
 
