@@ -162,7 +162,9 @@ impl TreeBuilder {
                     self.store_batch(sink).await?;
                     let bytes = self.node(level).encode();
                     self.fresh[level + 1] = true;
-                    self.collect(id, None, bytes, sink).await?
+                    // Each backup reads the nodes from the store, so a node shares its frame with no leaves.
+                    let hint = sink.place_nodes(&[(id, bytes)]).await?[0];
+                    NewChild::At(Child { id, hint, print: None })
                 }
             }
         };

@@ -71,8 +71,12 @@ impl ExpectedAbsences {
 
 /// The lists of the newest run of the vault's holder, or of the last holder that had any.
 async fn newest(vault: &Vault) -> Result<BTreeSet<ListId>> {
-    let claims = list_claims(vault.backend.as_ref()).await?.listed;
     let lists = list(vault.backend.as_ref(), names::LISTS, names::parse_list).await?;
+    // Claims only order the lists of different holders.
+    let claims = match lists.iter().all(|id| id.cluster == lists[0].cluster) {
+        true => Vec::new(),
+        false => list_claims(vault.backend.as_ref()).await?.listed,
+    };
     let age = |id: &ListId| {
         let claim = claims.iter().find(|claim| claim.cluster == id.cluster);
         (claim.map(|claim| claim.number), id.begin)

@@ -1,11 +1,12 @@
 //! Resolves hints through the objects in `moved/` to the pieces' current locations.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::OnceCell;
 
+use super::ExpectedAbsences;
 use super::moved::{Moved, read_moved};
 use crate::backend::Backend;
 use crate::error::{ErrorContext, FormatError, Result};
@@ -17,11 +18,24 @@ const PLACES_KEPT: usize = 1 << 18;
 /// Objects that are read at the same time.
 const READS: usize = 16;
 
+/// The packs that may have an object in `moved/`.
+enum Candidates {
+    /// Exactly these have one.
+    Listed(BTreeSet<PackId>),
+    /// Those that the newest pack list no longer keeps.
+    Released(ExpectedAbsences),
+    /// The pack list is unreadable.
+    All,
+}
+
 /// Resolves and caches the current locations of pieces from gone packs.
 pub struct RelocationResolver {
     vault: Arc<Vault>,
-    /// The packs that have an object in `moved/`, listed lazily.
-    packs: OnceCell<BTreeSet<PackId>>,
+    lists_all: bool,
+    /// Loaded lazily.
+    candidates: OnceCell<Candidates>,
+    /// Packs that had no object when it was asked for.
+    without_object: Mutex<BTreeSet<PackId>>,
     kept: Cache<PackId, Arc<Moved>>,
     main: OnceLock<Arc<Self>>,
 }
@@ -31,48 +45,87 @@ impl RelocationResolver {
     pub fn new(vault: Arc<Vault>, known: Option<BTreeSet<PackId>>) -> Self {
         Self {
             vault,
-            packs: OnceCell::new_with(known),
+            lists_all: true,
+            candidates: OnceCell::new_with(known.map(Candidates::Listed)),
+            without_object: Mutex::default(),
             kept: Cache::new(PLACES_KEPT),
             main: OnceLock::new(),
         }
     }
 
-    /// The resolver of the main store alone. All users of this resolver share it, and its listing.
+    /// A resolver for the pieces of a few points. It never lists `moved/`, which may have millions of objects.
+    ///
+    /// ◆ It misses the redirect of a pack that the newest list still keeps. That is harmless to a reader, because the pack exists.
+    /// But garbage collection must know every redirect.
+    #[doc(hidden)]
+    pub fn by_pack_list(vault: Arc<Vault>) -> Self {
+        Self {
+            lists_all: false,
+            ..Self::new(vault, None)
+        }
+    }
+
+    /// The resolver of the main store alone. All users of this resolver share it, and its candidates.
     pub(crate) fn in_main(self: &Arc<Self>) -> Arc<Self> {
-        let main = || Arc::new(Self::new(Vault::in_main(&self.vault), None));
+        let main = || Arc::new(Self::by_pack_list(Vault::in_main(&self.vault)));
         Arc::clone(self.vault.copies().map_or(self, |_| self.main.get_or_init(main)))
     }
 
-    async fn packs(&self) -> Result<&BTreeSet<PackId>> {
-        let list = || list_moved(self.vault.backend.as_ref());
-        self.packs.get_or_try_init(list).await
+    async fn candidates(&self) -> Result<&Candidates> {
+        let load = || async {
+            if self.lists_all {
+                return list_moved(self.vault.backend.as_ref()).await.map(Candidates::Listed);
+            }
+            match Box::pin(ExpectedAbsences::read(&Vault::through_cache(&self.vault))).await {
+                Ok(absences) => Ok(Candidates::Released(absences)),
+                Err(error) if error.is_lost() || error.is_unseen() => Ok(Candidates::All),
+                Err(error) => Err(error),
+            }
+        };
+        self.candidates.get_or_try_init(load).await
     }
 
-    /// Lists `moved/` unless that was done. Without the listing, readers try each piece's old location first.
+    /// Finds out which packs have moved pieces, unless that was done. Otherwise readers try each piece's old location first.
     pub async fn list(&self) {
-        if let Err(error) = self.packs().await {
+        if let Err(error) = self.candidates().await {
             tracing::warn!(%error, "cannot list moved packs; looking for everything where it was");
         }
     }
 
-    /// Whether the pack is known to have moved pieces. Sends no request.
+    /// Whether the pack is known or expected to have moved pieces. Sends no request.
     pub fn has_moved(&self, pack: PackId) -> bool {
-        self.packs.get().is_some_and(|packs| packs.contains(&pack))
+        match self.candidates.get() {
+            None => false,
+            Some(Candidates::Listed(packs)) => packs.contains(&pack),
+            Some(_) if self.without_object().contains(&pack) => false,
+            Some(Candidates::Released(absences)) => absences.explain(pack),
+            Some(Candidates::All) => true,
+        }
+    }
+
+    fn without_object(&self) -> MutexGuard<'_, BTreeSet<PackId>> {
+        self.without_object.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The object of a pack, if there is one.
     async fn moved(&self, pack: PackId) -> Result<Option<Arc<Moved>>> {
         let read = || async { read_moved(&self.vault, pack).await.map(Arc::new) };
         match self.kept.get(pack, |moved| moved.places().len(), read).await {
-            Ok(moved) => Ok(Some(moved)),
+            Ok(moved) => {
+                self.without_object().remove(&pack);
+                Ok(Some(moved))
+            }
             // If an unreachable store may have the object, the error is not "missing", and is returned.
-            Err(error) if error.is_missing() => Ok(None),
+            Err(error) if error.is_missing() => {
+                self.without_object().insert(pack);
+                Ok(None)
+            }
             Err(error) => Err(error),
         }
     }
 
     /// The next location of a piece whose pack is missing, or `None` if the piece was not moved.
-    /// Reads the pack's object even if the listing lacked it, because a garbage collection run may have ended since.
+    /// Reads the pack's object even if none was expected, because a garbage collection run may have ended since.
     pub async fn next(&self, missed: Location) -> Result<Option<Location>> {
         let moved = self.moved(missed.pack).await?;
         Ok(moved.and_then(|moved| moved.get(missed)))
@@ -112,7 +165,7 @@ impl RelocationResolver {
     }
 
     /// The current locations of pieces whose pack is missing, in order. `None` if nothing was moved out of the pack.
-    /// Reads the pack's object even if the listing lacked it, because a garbage collection run may have ended since.
+    /// Reads the pack's object even if none was expected, because a garbage collection run may have ended since.
     pub async fn resolve_missed(&self, pack: PackId, places: &[Location]) -> Result<Option<Vec<Location>>> {
         let Some(moved) = self.moved(pack).await? else {
             return Ok(None);
@@ -129,15 +182,9 @@ impl RelocationResolver {
 
     /// Concurrently prefetches the `moved/` objects for the first hop of these locations.
     pub(super) async fn fetch(&self, places: &[Location]) -> Result<()> {
-        let packs = self.packs().await?;
-        if packs.is_empty() {
-            return Ok(());
-        }
-        let wanted: BTreeSet<PackId> = places
-            .iter()
-            .map(|at| at.pack)
-            .filter(|pack| packs.contains(pack))
-            .collect();
+        self.candidates().await?;
+        let mut wanted = BTreeSet::from_iter(places.iter().map(|at| at.pack));
+        wanted.retain(|pack| self.has_moved(*pack));
         let reads: Vec<_> = wanted.into_iter().map(|pack| self.moved(pack)).collect();
         let mut reads = stream::iter(reads).buffer_unordered(READS);
         while reads.try_next().await?.is_some() {}
@@ -146,9 +193,9 @@ impl RelocationResolver {
 
     /// Returns a piece's current location, and the packs whose `moved/` objects lead there.
     pub(super) async fn follow(&self, mut at: Location) -> Result<(Location, Vec<PackId>)> {
-        let packs = self.packs().await?;
+        self.candidates().await?;
         let mut passed = Vec::new();
-        while packs.contains(&at.pack)
+        while self.has_moved(at.pack)
             && let Some(next) = self.next(at).await?
         {
             passed.push(at.pack);

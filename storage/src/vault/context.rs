@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
 
+use super::metadata_cache::{CacheUse, MetadataCache};
 use crate::backend::{Backend, BackendError, Copies, DamageReports, ListedObject, Member, PackDamage};
 use crate::bounds::PACK_MAX;
 use crate::chunk::{Cutter, Fingerprinter, IdKeys, Profile};
@@ -36,6 +37,7 @@ pub struct Vault {
     verified_store: Option<u16>,
     /// The first data loss that a caller met and worked around.
     loss: Arc<Mutex<Option<String>>>,
+    pub(super) cache: Option<CacheUse>,
 }
 
 impl std::fmt::Debug for Vault {
@@ -62,7 +64,32 @@ impl Vault {
             store: Some(0),
             verified_store: None,
             loss: Arc::default(),
+            cache: None,
         }
+    }
+
+    /// The same vault, which adds the recipes that it writes to a cache.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_cache(self, cache: Arc<dyn MetadataCache>) -> Self {
+        let cache = Some(CacheUse { cache, is_read: false });
+        Self { cache, ..self }
+    }
+
+    /// The same vault, which reads metadata from its cache where it can. ◆ Such a read does not show that the store's copy is intact.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn through_cache(vault: &Arc<Self>) -> Arc<Self> {
+        let Some(usage) = vault.cache.clone() else {
+            return Arc::clone(vault);
+        };
+        Arc::new(Self {
+            copies: vault.copies.clone(),
+            store: vault.store,
+            verified_store: vault.verified_store,
+            cache: Some(CacheUse { is_read: true, ..usage }),
+            ..vault.in_store(Arc::clone(&vault.backend))
+        })
     }
 
     /// The same vault, with all I/O going through the replica set `copies`.
@@ -100,6 +127,7 @@ impl Vault {
             store,
             verified_store: None,
             loss: Arc::clone(&self.loss),
+            cache: self.cache.clone(),
         }
     }
 
@@ -223,6 +251,21 @@ impl Vault {
 
     /// Reads a small object of at most `max` bytes, and opens it. If that fails with one store's copy, tries the next store.
     pub async fn read_small<T>(&self, name: &str, max: usize, open: impl Fn(&Bytes) -> Result<T> + Sync) -> Result<T> {
+        if let Some(object) = self.cached_object(name).await.and_then(|bytes| open(&bytes).ok()) {
+            return Ok(object);
+        }
+        let open = |bytes: &Bytes| Ok((open(bytes)?, bytes.clone()));
+        let (object, bytes) = self.read_small_in_store(name, max, open).await?;
+        self.cache_read(name, 0, &bytes).await;
+        Ok(object)
+    }
+
+    async fn read_small_in_store<T>(
+        &self,
+        name: &str,
+        max: usize,
+        open: impl Fn(&Bytes) -> Result<T> + Sync,
+    ) -> Result<T> {
         let read = |backend: Arc<dyn Backend>| {
             let open = &open;
             async move { open(&backend.read(name, max).await?) }

@@ -7,6 +7,7 @@ pub mod create;
 mod duplicates;
 pub mod header;
 pub(crate) mod listing;
+mod metadata_cache;
 pub mod names;
 pub mod naming;
 mod parent;
@@ -21,6 +22,8 @@ mod writer;
 
 pub(crate) use cache::Cache;
 pub use context::Vault;
+#[doc(hidden)]
+pub use metadata_cache::{MetadataCache, MetadataKey};
 pub use parent::ParentNodes;
 pub use reader::{VaultReader, check_chunk, open_pieces, open_pieces_in};
 pub use uploads::Uploads;

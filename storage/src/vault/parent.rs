@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tresor_vocabulary::causes::chain;
 
+use super::context::Vault;
 use super::reader::VaultReader;
 use crate::error::Result;
 use crate::ids::{ChunkId, Location, PackId};
@@ -27,6 +28,18 @@ impl ParentNodes {
     pub fn new(reader: Arc<VaultReader>) -> Self {
         let moves = reader.moves().in_main();
         Self { reader, moves }
+    }
+
+    /// Reads nodes from the worker's metadata cache where it can. ◆ So a read does not show that the store's copy is intact.
+    #[doc(hidden)]
+    pub fn through_cache(reader: &Arc<VaultReader>) -> Self {
+        let vault = Vault::through_cache(reader.vault());
+        if Arc::ptr_eq(&vault, reader.vault()) {
+            return Self::new(Arc::clone(reader));
+        }
+        Self::new(Arc::new(
+            VaultReader::new(vault, None).led_by(Arc::clone(reader.moves())),
+        ))
     }
 
     /// The new locations of pieces, but the old ones where any store of the vault lacks the new pack.

@@ -63,7 +63,7 @@ impl VaultReader {
 
     /// As [`Self::new`], with a frame cache of `frames` bytes. Random access to a disk needs a larger cache.
     pub fn with_room(vault: Arc<Vault>, index: Option<Arc<dyn ChunkIndex>>, frames: usize) -> Self {
-        let moves = Arc::new(RelocationResolver::new(Arc::clone(&vault), None));
+        let moves = Arc::new(RelocationResolver::by_pack_list(Arc::clone(&vault)));
         Self {
             vault,
             index,
@@ -219,6 +219,11 @@ impl VaultReader {
             if at.frame_length as usize > FRAME_CHUNKS_PLAIN_MAX + FRAME_OVERHEAD {
                 return Err(FormatError::too_large("frame", at.frame_length, FRAME_CHUNKS_PLAIN_MAX).into());
             }
+            if kind == FrameKind::Recipe
+                && let Some(pieces) = self.cached_recipes(at).await
+            {
+                return Ok(Arc::new(pieces));
+            }
             let (start, length) = (u64::from(at.frame_offset), u64::from(at.frame_length));
             let read = |backend: Arc<dyn Backend>| async move {
                 let part = self.part_in(backend.as_ref(), at.pack, start..start + length);
@@ -227,6 +232,11 @@ impl VaultReader {
                     ..LARGE_FRAME => open_pieces(&keys, kind, &bytes),
                     _ => open_pieces_in(&keys, kind, &bytes, &self.buffers),
                 };
+                if kind == FrameKind::Recipe && opened.is_ok() {
+                    self.vault
+                        .cache_read(&names::pack(at.pack), at.frame_offset, &bytes)
+                        .await;
+                }
                 opened.map(Arc::new)
             };
             let place = (at.pack, Some(at.frame_offset));
@@ -234,6 +244,15 @@ impl VaultReader {
         };
         let frame = self.frames.get((at.pack, at.frame_offset), |p| p.bytes(), fetch).await;
         frame.doing(|| format!("read frame at {} of pack {}", at.frame_offset, at.pack))
+    }
+
+    /// A recipe frame from the worker's cache. After any error the caller reads the store, which reports it.
+    async fn cached_recipes(&self, at: Location) -> Option<Pieces> {
+        let cached = self.vault.cached_frame(at.pack, at.frame_offset).await?;
+        let keys = self.pack_keys(at.pack).await.ok()?;
+        open_pieces(&keys, FrameKind::Recipe, &cached)
+            .ok()
+            .filter(|_| cached.len() == at.frame_length as usize)
     }
 
     /// Reads and authenticates a frame of any kind, without the frame cache.
@@ -318,7 +337,7 @@ impl VaultReader {
             let Some(next) = next.filter(|next| tried.insert(*next)) else {
                 break;
             };
-            // Other packs were moved, too. Listing them now avoids a failed request for each of their pieces.
+            // Other packs were moved, too. Knowing which avoids a failed request for each of their pieces.
             self.moves.list().await;
             match self.piece_at(kind, id, next).await {
                 Err(error) if may_be_elsewhere(&error) => lost = weightier(lost, error),

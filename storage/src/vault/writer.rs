@@ -373,6 +373,7 @@ async fn put_pack(
 ) -> Result<StoredPack> {
     let doing = || format!("put pack {}", pack.id);
     let (length, begun) = (pack.object.len() as u64, Instant::now());
+    vault.cache_recipes(&pack).await;
     // The next pack can use the buffer as soon as the store has released it.
     let object = buffers.share(pack.object);
     match vault.backend.create(&pack.name, &[object]).await {

@@ -261,6 +261,13 @@ async fn run_all_phases(target: &Target, level: Level, options: &Options, progre
         scan.check_packs(rest, level).await?;
     } else if !progress.is_stopped() {
         read_selected(&mut scan).await?;
+        if let Some(share) = target.scrub.filter(|_| !level.resolves() && !progress.is_stopped()) {
+            // ◆ Backups and garbage collection read recipes from a cache, so only this shows that they rot.
+            let mut due = points.clone();
+            due.retain(|item, _| share.has_recipes_of(*item));
+            let found = Box::pin(walk(&mut scan, &due, false, None, false)).await?;
+            take(&mut scan, found, &mut references);
+        }
     }
     let checks_roots = target.checks_roots && options.scope == Scope::Vault;
     let resolves_now = match level.resolves() {

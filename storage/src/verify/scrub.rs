@@ -3,6 +3,8 @@
 //! Each object is due once in its period, at a time that follows from the hash of its name. So consecutive intervals read each object
 //! exactly once a period, however irregular they are, and whichever objects come and go. Nobody has to keep a cursor.
 
+use tresor_vocabulary::ids::ItemId;
+
 use crate::ids::PackId;
 use crate::vault::names;
 
@@ -15,7 +17,7 @@ pub struct ScrubShare {
     pub until: i64,
     /// 0: no pack is due.
     pub pack_period: i64,
-    /// The period of the other objects.
+    /// The period of the other objects, and of the recipes in packs.
     pub object_period: i64,
 }
 
@@ -26,6 +28,11 @@ impl ScrubShare {
 
     pub(super) fn has_object(self, name: &str) -> bool {
         self.is_due(name, self.object_period)
+    }
+
+    /// An item's points share most of their recipes, so they are read together.
+    pub(super) fn has_recipes_of(self, item: ItemId) -> bool {
+        self.has_object(&format!("{}{item}/", names::POINTS))
     }
 
     fn is_due(self, name: &str, period: i64) -> bool {

@@ -19,6 +19,7 @@
 pub mod helpers;
 pub mod key_loans;
 pub mod lease_stores;
+mod metadata_cache;
 mod meter;
 pub mod relay;
 pub mod slots;

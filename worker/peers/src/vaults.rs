@@ -49,6 +49,7 @@ use tresor_worker_pipeline::{files, index};
 
 use super::key_loans::KeyLoans;
 use super::lease_stores::{LeaseStores, Reach};
+use super::metadata_cache::DiskCache;
 use super::unfinished_disks::UnfinishedDiskProbe;
 pub use crate::meter::Meter;
 use crate::slots::IndexNumbers;
@@ -80,6 +81,7 @@ pub struct Vaults {
     entries: Mutex<BTreeMap<VaultId, Arc<Entry>>>,
     metrics: Arc<dyn StoreMetrics>,
     looks: UnfinishedDiskProbe,
+    cache: Arc<DiskCache>,
 }
 
 #[derive(Default)]
@@ -168,11 +170,12 @@ impl JobVault {
 
 impl Vaults {
     pub fn new(
-        folder: &Path,
+        (folder, cache_bytes): (&Path, u64),
         (stores, reach): (Arc<dyn Stores>, Reach),
         limits: Arc<Limits>,
         metrics: Arc<dyn StoreMetrics>,
     ) -> Result<Self, ControlError> {
+        let cache = Arc::new(DiskCache::new(folder.join("metadata.cache"), cache_bytes));
         let folder = folder.join("index");
         files::make_folder(&folder)?;
         Ok(Self {
@@ -184,6 +187,7 @@ impl Vaults {
             loans: KeyLoans::default(),
             metrics,
             looks: UnfinishedDiskProbe::default(),
+            cache,
         })
     }
 
@@ -455,6 +459,7 @@ impl Vaults {
         }
         let profile: Profile = header.profile.parse()?;
         let vault = objects.vault(|backend| Vault::new(lease.id, profile, backend, keys.keyring.clone()));
+        let vault = vault.with_cache(Arc::clone(&self.cache) as _);
         if spare.is_some() {
             // The job reports this, and the verify that follows repairs the originals.
             vault.note_loss("header or keys", &FormatError::Checksum("one of them").into());

@@ -61,9 +61,16 @@ pub struct AgentConfig {
     /// The socket at which the worker answers `tresor doctor`.
     #[doc(hidden)]
     pub doctor_socket: Option<PathBuf>,
+    /// The bound of the cache of recipes and manifests in the worker's directory.
+    #[doc(hidden)]
+    pub metadata_cache_bytes: u64,
 }
 
 impl AgentConfig {
+    /// It holds the recipes of one to three TB of data.
+    #[doc(hidden)]
+    pub const METADATA_CACHE_BYTES: u64 = 4 << 30;
+
     /// One job at a time on all cores, named after this host.
     pub fn new(folder: impl Into<PathBuf>) -> Self {
         Self {
@@ -86,6 +93,7 @@ impl AgentConfig {
             hand_over: CancellationToken::new(),
             is_ephemeral: false,
             doctor_socket: None,
+            metadata_cache_bytes: Self::METADATA_CACHE_BYTES,
         }
     }
 

@@ -78,7 +78,7 @@ async fn run_agent(
     let metrics = Arc::clone(&config.metrics);
     let stores = (stores, config.reach());
     let vaults = Vaults::new(
-        &config.folder,
+        (&config.folder, config.metadata_cache_bytes),
         stores,
         Arc::clone(&limits),
         Arc::<Metrics>::clone(&metrics),

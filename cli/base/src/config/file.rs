@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use tresor_storage::text::{decode_whole, look_alike};
+use tresor_vocabulary::quantity::parse_size;
 
 use super::machines::MachinesTable;
 use super::stores::StoreTable;
@@ -40,6 +41,8 @@ pub struct FileConfig {
     pub cores: Option<usize>,
     /// The zstd level for data, 1 to 19. Default: 1.
     pub(crate) compression_level: Option<i32>,
+    /// The bound of the worker's cache of recipes and manifests: "4GiB".
+    pub(crate) metadata_cache: Option<String>,
     /// Settings for backups of VMs on this host.
     pub machines: MachinesTable,
     /// Connection settings of stores, by URL. The longest key that is a prefix of a vault's URL applies.
@@ -108,6 +111,10 @@ impl FileConfig {
         );
         check("cores", self.cores.map_or(Ok(()), check_cores));
         check("compression_level", self.compression_level.map_or(Ok(()), check_level));
+        check(
+            "metadata_cache",
+            text(&self.metadata_cache, |size| parse_size(size).map(drop)),
+        );
         check(
             "log_format",
             text(&self.log_format, |word| parse_log_format(word).map(drop)),

@@ -13,7 +13,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tresor_storage::vault::naming::check_vault_name;
+use tresor_vocabulary::human;
 use tresor_vocabulary::key_manager::KeyManagers;
+use tresor_vocabulary::quantity::parse_size;
+use tresor_worker::agent::AgentConfig;
 use tresor_worker::backup::Effort;
 
 use crate::args::{GlobalArgs, LogFormat};
@@ -59,6 +62,7 @@ pub struct Settings {
     pub key_managers: Setting<KeyManagers>,
     pub cores: Setting<usize>,
     pub(crate) compression_level: Setting<i32>,
+    pub metadata_cache: Setting<u64>,
     pub machines: Machines,
     pub stores: BTreeMap<String, StoreTable>,
 }
@@ -261,6 +265,10 @@ pub fn resolve(
         file.compression_level,
         || Effort::QUICK,
     );
+    let in_file = file.metadata_cache.as_deref().and_then(|text| parse_size(text).ok());
+    let metadata_cache = picker.pick(None, "TRESOR_METADATA_CACHE", parse_size, in_file, || {
+        AgentConfig::METADATA_CACHE_BYTES
+    });
     let machines = Machines::pick(&mut picker, file.machines, &home.value);
     if !picker.problems.is_empty() {
         return Err(CliError::Settings {
@@ -280,6 +288,7 @@ pub fn resolve(
         key_managers,
         cores,
         compression_level: level,
+        metadata_cache,
         machines,
         stores: file.stores,
     })
@@ -319,6 +328,8 @@ impl Settings {
             self.cores.shown("cores", |cores| Some(cores.to_string())),
             self.compression_level
                 .shown("compression_level", |level| Some(level.to_string())),
+            self.metadata_cache
+                .shown("metadata_cache", |bytes| Some(human::size(*bytes))),
         ];
         shown.extend(self.machines.shown());
         shown

@@ -258,6 +258,7 @@ impl Host {
         }
         let config = AgentConfig {
             effort: settings.effort(),
+            metadata_cache_bytes: settings.metadata_cache.value,
             metrics: Arc::clone(&self.metrics),
             machines: Some(settings.machines.of_home().live(&settings.home.value)),
             drills: settings.machines.of_home().drills(&settings.home.value),

@@ -200,6 +200,7 @@ pub(crate) async fn run(app: &App, args: WorkerStartArgs) -> Result<Answer, CliE
         is_ephemeral: args.ephemeral,
         reaches: args.reaches,
         effort: app.settings.effort(),
+        metadata_cache_bytes: app.settings.metadata_cache.value,
         metrics: Arc::clone(&metrics),
         machines: Some(app.host()),
         drills: app.settings.machines.drills(&app.settings.home.value),

@@ -4,8 +4,10 @@
 
 use tresor_coordinator_schedule::retry_at;
 use tresor_coordinator_state::State;
+use tresor_coordinator_state::command::{SweepPart, Work};
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::rows::{Job, JobState, Worker};
+use tresor_coordinator_state::work::SweepJob;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{JobId, WorkerId};
 
@@ -16,8 +18,12 @@ use crate::presence::Presence;
 const PREFERENCE_MS: i64 = 120_000;
 /// How long a retry waits for a worker on which the job has not failed. That worker may be blocked by a limit or a long job.
 pub(crate) const RETRY_ELSEWHERE_MS: i64 = 3600 * 1000;
+/// How long a mark job waits for a busy worker that has its recipes.
+const CACHE_HOLDER_MS: i64 = 1800 * 1000;
+/// The first so many eligible workers hold the caches. That bounds the cost of each decision.
+const CACHE_HOLDERS_MAX: usize = 64;
 
-/// Whether to leave a job to another worker: it has failed on this one, or an eligible worker is nearer to its store.
+/// Whether to leave a job to another worker: it has failed on this one, or an eligible worker is nearer to its store or has its recipes.
 pub(super) fn should_go_elsewhere(
     state: &State,
     presence: &Presence,
@@ -30,6 +36,9 @@ pub(super) fn should_go_elsewhere(
     let JobState::Queued { not_before } = job.state else {
         return false;
     };
+    if is_left_to_cache_holder(state, presence, id, job, now.since(not_before), now_ms) {
+        return true;
+    }
     let (waited, others) = (now.since(not_before), || {
         // A faulty worker may leave the job to this one, so this one must not wait for it.
         other_workers(state, presence, id, job, now_ms).filter(|other| !other.is_faulty)
@@ -49,6 +58,51 @@ pub(super) fn should_go_elsewhere(
         return false;
     }
     others().any(|other| !other.is_busy && (ran_here || distance(state, other.row, job) < ours))
+}
+
+/// Whether a mark job waits for another worker, which has its recipes in its metadata cache.
+///
+/// Rendezvous hashing gives each share of a vault the same worker every day, with no record in the log. A new worker moves few shares.
+fn is_left_to_cache_holder(
+    state: &State,
+    presence: &Presence,
+    id: WorkerId,
+    job: &Job,
+    waited: i64,
+    now_ms: u64,
+) -> bool {
+    let share = match job.spec.work {
+        Work::Sweep(SweepJob {
+            part: SweepPart::Mark { number },
+            ..
+        }) => number,
+        Work::Sweep(SweepJob {
+            part: SweepPart::Alone, ..
+        }) => 0,
+        _ => return false,
+    };
+    // Only a scheduled run has a low priority. Nobody waits for it, and the store is not full.
+    if job.spec.priority >= 0 || !job.attempts.is_empty() || waited >= CACHE_HOLDER_MS {
+        return false;
+    }
+    let is_lasting = |(other, row): &(&WorkerId, &Worker)| {
+        !row.removed && !row.drained && row.facts.jobs && unfit_for_work(state, presence, **other, row, job).is_none()
+    };
+    let weight = |(other, _): &(&WorkerId, &Worker)| {
+        let parts = [&job.spec.vault.0[..], &share.to_le_bytes(), &other.0.to_le_bytes()];
+        *blake3::hash(&parts.concat()).as_bytes()
+    };
+    let candidates = state.workers().iter().filter(is_lasting).take(CACHE_HOLDERS_MAX);
+    let Some((holder, row)) = candidates.max_by_key(weight).filter(|(holder, _)| **holder != id) else {
+        return false;
+    };
+    let is_healthy = !presence.health.is_faulty(state, *holder, now_ms) && !presence.health.is_failing(*holder, now_ms);
+    is_healthy
+        && match unfit_now_for(state, presence, *holder, row, job, now_ms) {
+            None => waited < PREFERENCE_MS,
+            Some(Unfit::Busy) => true,
+            Some(_) => false,
+        }
 }
 
 /// Whether a worker has a fault, and a healthy one could run the job. So a fault that all eligible workers share pauses none.

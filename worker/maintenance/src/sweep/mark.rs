@@ -35,7 +35,8 @@ pub(super) async fn run(
     work: &SweepWork,
     before: Option<&PreviousList>,
 ) -> Result<SweepJobResult, WorkerError> {
-    let mut marked = walk(engine, work, before, None, &[work.share]).await?;
+    let moved = super::names::redirected(engine, work).await?;
+    let mut marked = walk(engine, work, before, moved, &[work.share]).await?;
     if let Some(shares) = engine.move_shares(work, before) {
         Box::pin(shares.put(&engine.vault, engine.attempt(work), &mut marked)).await?;
     }
@@ -53,7 +54,7 @@ pub(super) async fn all(
     moved: BTreeSet<PackId>,
 ) -> Result<MarkSet, WorkerError> {
     let shares: Vec<ItemShare> = (0..LOOKS).map(|number| ItemShare { number, parts: LOOKS }).collect();
-    walk(engine, work, before, Some(moved), &shares).await
+    walk(engine, work, before, moved, &shares).await
 }
 
 /// Attempts that wrote marks for this run. Reused marks come from an earlier run.
@@ -123,13 +124,18 @@ async fn walk(
     engine: &SweepEngine,
     work: &SweepWork,
     before: Option<&PreviousList>,
-    moved: Option<BTreeSet<PackId>>,
+    moved: BTreeSet<PackId>,
     shares: &[ItemShare],
 ) -> Result<MarkSet, WorkerError> {
-    let vault = &engine.vault;
+    let damage = KnownDamage::gather(engine.index.as_ref(), &engine.damage).await;
+    // ◆ If a recipe is damaged, its other copy needs a mark. Only a read of the store shows which copies are intact.
+    let vault = &match damage.is_empty() {
+        true => Vault::through_cache(&engine.vault),
+        false => Arc::clone(&engine.vault),
+    };
     // ◆ Read redirects from the main store only. A replica may still point to where an earlier run moved the pieces.
-    let moves = Arc::new(RelocationResolver::new(Vault::in_main(vault), moved));
-    let options = options(engine, work, before).await;
+    let moves = Arc::new(RelocationResolver::new(Vault::in_main(vault), Some(moved)));
+    let options = options(engine, work, before, damage);
     let mut marker = Marker::new(Arc::clone(vault), Arc::clone(&engine.index), moves, options);
     let (mut forgotten, mut walked) = (Vec::new(), 0);
     for share in shares {
@@ -138,7 +144,7 @@ async fn walk(
             items.entry(logged.item).or_default().push(logged);
         }
         for points in items.into_values() {
-            let counting = read_points(engine, points, &mut forgotten).await?;
+            let counting = read_points(engine, vault, points, &mut forgotten).await?;
             marker.item(&counting).await?;
             walked += counting.len();
         }
@@ -153,8 +159,7 @@ async fn walk(
     Ok(marked)
 }
 
-async fn options(engine: &SweepEngine, work: &SweepWork, before: Option<&PreviousList>) -> MarkOptions {
-    let damage = KnownDamage::gather(engine.index.as_ref(), &engine.damage).await;
+fn options(engine: &SweepEngine, work: &SweepWork, before: Option<&PreviousList>, damage: KnownDamage) -> MarkOptions {
     let before = before.cloned();
     let (struck, cluster, run) = (before.clone(), engine.claim.cluster, work.clone());
     MarkOptions {
@@ -178,10 +183,10 @@ async fn options(engine: &SweepEngine, work: &SweepWork, before: Option<&Previou
 /// ◆ Fails if a live point's manifest cannot be read: an error never means that nothing is needed.
 async fn read_points(
     engine: &SweepEngine,
+    vault: &Vault,
     points: Vec<LoggedPoint>,
     forgotten: &mut Vec<(u64, Manifest)>,
 ) -> Result<Vec<Manifest>, WorkerError> {
-    let vault = &engine.vault;
     let reads = points.into_iter().map(|logged| async move {
         let LoggedPoint { point, item, .. } = logged;
         match logged.given_up {

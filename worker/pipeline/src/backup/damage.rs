@@ -11,7 +11,7 @@ use tresor_proto::damage::Damage;
 use tresor_storage::Error;
 use tresor_storage::ids::{ChunkId, Location, PackId};
 use tresor_storage::index::{ChunkIndex, LookupResult};
-use tresor_storage::sweep::{List, PackStatus};
+use tresor_storage::sweep::List;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::causes::chain;
 
@@ -42,7 +42,8 @@ impl KnownDamage {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_empty(&self) -> bool {
         self.noted.is_empty() && self.told.is_empty()
     }
 
@@ -73,7 +74,7 @@ impl KnownDamage {
             Ok((now, list)) => {
                 let is_gone = |at: &Location| {
                     let list = list.as_ref();
-                    list.is_some_and(|list| list.standing(at.pack) == PackStatus::Gone)
+                    list.is_some_and(|list| list.explains_absence(at.pack))
                 };
                 let places = hints.iter().zip(now);
                 let harmed = places.filter(|(hint, now)| self.harms(**hint) || self.harms(*now) || is_gone(now));

@@ -53,6 +53,8 @@ pub(super) struct DiskContext {
     pub(super) source: Arc<dyn DiskSource>,
     pub(super) disk: String,
     pub(super) parent: Option<Arc<Tree>>,
+    /// The same recipe, through the metadata cache. ◆ It serves only leaves of changed segments, which the new point replaces.
+    pub(super) cached_parent: Option<Tree>,
     pub(super) damage: Arc<KnownDamage>,
     /// Whether to wait for chunks that other sessions are storing. False if the disk may change before it is read again.
     pub(super) defers: bool,
@@ -97,7 +99,7 @@ impl DiskContext {
     }
 
     async fn parents_leaf(&self, segment: u64, child: Option<Child>) -> Option<Leaf> {
-        let (tree, child) = (self.parent.as_ref()?, child?);
+        let (tree, child) = (self.cached_parent.as_ref().or(self.parent.as_deref())?, child?);
         if !self.damage.harmed(&[child.hint], &self.reader).await.is_empty() {
             return None;
         }

@@ -9,9 +9,9 @@ use tracing::Instrument as _;
 use tresor_proto::damage::Damage;
 use tresor_storage::ids::{PartId, Writer};
 use tresor_storage::index::{ChunkIndex, IndexSession};
-use tresor_storage::recipe::LeafSink;
+use tresor_storage::recipe::{LeafSink, Tree};
 use tresor_storage::tasks::finished;
-use tresor_storage::vault::{PackWriteTotals, PackWriter, Uploads, Vault, VaultReader};
+use tresor_storage::vault::{PackWriteTotals, PackWriter, ParentNodes, Uploads, Vault, VaultReader};
 use tresor_vocabulary::counts::Counts;
 use tresor_worker_disk::source::ReadStability;
 
@@ -44,6 +44,7 @@ pub(super) struct WritePipeline<'a> {
     effort: Effort,
     allow_live: bool,
     pub(super) damage: Arc<KnownDamage>,
+    cached_nodes: Arc<ParentNodes>,
     cores: Arc<Cores>,
     buffers: Arc<BufferPool>,
 }
@@ -66,6 +67,7 @@ impl<'a> WritePipeline<'a> {
             effort,
             allow_live,
             damage: Arc::new(KnownDamage::gather(index.as_ref(), damage).await),
+            cached_nodes: Arc::new(ParentNodes::through_cache(reader)),
             cores: Arc::new(Cores::new(effort.cores)?),
             buffers: Arc::default(),
         })
@@ -74,11 +76,15 @@ impl<'a> WritePipeline<'a> {
     pub(super) fn context(
         &self,
         disk: &BackupDisk,
-        parent: Option<Arc<tresor_storage::recipe::Tree>>,
+        parent: Option<Arc<Tree>>,
         grain_cache: Option<super::grain_cache::GrainCache>,
         rewrites: Option<super::rewrite::RewriteBudget>,
     ) -> Result<Arc<DiskContext>, WorkerError> {
         let vault = self.vault;
+        // Around known damage, each read of the store is worth its cost.
+        let cached_parent = parent.as_ref().filter(|_| self.damage.is_empty());
+        let cached_parent =
+            cached_parent.map(|tree| Tree::new(*tree.root(), vault.ids.clone(), Arc::clone(&self.cached_nodes) as _));
         Ok(Arc::new(DiskContext {
             vault: Arc::clone(vault),
             reader: Arc::clone(self.reader),
@@ -89,6 +95,7 @@ impl<'a> WritePipeline<'a> {
             source: Arc::clone(&disk.source),
             disk: disk.name.clone(),
             parent,
+            cached_parent,
             grain_cache,
             rewrites,
             damage: Arc::clone(&self.damage),

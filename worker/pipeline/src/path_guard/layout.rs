@@ -122,6 +122,7 @@ pub(super) static NODE: Layout = Layout {
             "life",
             "lock",
             "marks",
+            "metadata.cache",
             "raft",
             "screenshots",
             "sites",

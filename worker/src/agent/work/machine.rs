@@ -103,8 +103,8 @@ pub(super) fn run<'a>(job: &'a Job, first: &'a BackupWork) -> BoxFuture<'a, Resu
         let control = job.control(&vault, claim, pins.collect(), None);
         job.unless_stopped(control.check_log()).await?;
         job.enter(Stage::Indexing);
-        // The VMs share one session, so one listing of `moved/` serves them all.
-        let moves = Arc::new(RelocationResolver::new(Arc::clone(&vault.vault), None));
+        // The VMs share one session, so one pack list serves them all.
+        let moves = Arc::new(RelocationResolver::by_pack_list(Arc::clone(&vault.vault)));
         let mut machines = Vec::new();
         for work in works {
             machines.push(

@@ -77,7 +77,7 @@ pub(super) async fn run_message(job: &Job, message: &v1::RestoreWork) -> Result<
 pub(super) async fn open(job: &Job, work: &RestoreWork) -> Result<(JobVault, Arc<VaultReader>, Manifest), JobError> {
     let vault = job.open_vault().await?;
     // Send these requests concurrently, because the store may have high latency.
-    let moves = Arc::new(RelocationResolver::new(Arc::clone(&vault.vault), None));
+    let moves = Arc::new(RelocationResolver::by_pack_list(Arc::clone(&vault.vault)));
     let listing = async {
         moves.list().await;
         Ok::<_, JobError>(())
