@@ -44,6 +44,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         "FailoverPreview",
         "KeyAccess",
         "Backlog",
+        "StoreCosts",
+        "TaskTraffic",
         "ItemCopies",
         "ApplyRecoveryPlanResponse",
     ];

@@ -394,7 +394,7 @@ fn the_first_backup_makes_the_node_and_its_vault_has_one_claim() {
 }
 
 #[test]
-fn a_backup_by_a_node_for_a_moment_is_six_entries_of_its_log() {
+fn a_backup_by_a_node_for_a_moment_is_seven_entries_of_its_log() {
     let site = Site::new();
     let image = site.file("web.img", disk(1));
     // The first ones found the node, enter the vault and put its first catalogue.
@@ -403,7 +403,7 @@ fn a_backup_by_a_node_for_a_moment_is_six_entries_of_its_log() {
     // A job is named by its entry.
     let job = || site.json(&["backup", &image])["job"].as_u64().unwrap();
     let before = job();
-    assert_eq!(job() - before, 6, "term, life, job, lease, end, log");
+    assert_eq!(job() - before, 7, "term, life, job, lease, end, log, traffic");
 }
 
 #[test]

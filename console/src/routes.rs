@@ -5,7 +5,7 @@ use futures::future::BoxFuture;
 use crate::ask::RequestContext;
 use crate::pages::{
     approvals, audit, bulk, cluster, fail_over, files, find, item, item_edit, items, job, jobs, overview, plans, point,
-    policies, policy, protect, reports, restore, restore_many, settings, vault, vaults, worker,
+    policies, policy, protect, reports, restore, restore_many, settings, vault, vault_costs, vaults, worker,
 };
 use crate::reply::{PageError, Reply};
 
@@ -107,6 +107,7 @@ pub(crate) const ROUTES: &[Route] = &[
     route!(GET "/vault" GetVault vault::show),
     route!(GET "/vault/fail-over" FailOver fail_over::show),
     route!(POST "/vault/fail-over" FailOver fail_over::start),
+    route!(POST "/vault/prices" SetPrices vault_costs::set_prices),
     route!(POST "/vault/storage-class" SetStorageClass vault::set_storage_class),
     route!(POST "/vault/store" AddStore vault::add_store),
     route!(POST "/vault/sweep" SweepVault vault::sweep),

@@ -312,6 +312,12 @@ def stores():
             bars("Room left", "Free space of the stores that are directories.", "percentunit", (f'min by (place) ({W}disk_free_bytes{{place!="worker"}} / {W}disk_size_bytes{{place!="worker"}})', "{{place}}"), steps((0.1, YELLOW), (0.2, GREEN), first=RED), top=1, bottom=0),
             stat("Requests in 30 days, at this rate", "The requests of the last day, times 30.", "short", f"sum(increase({W}store_requests_total{{{of}}}[24h])) * 30", width=12),
         ]),
+        ("Tasks and costs", [
+            bars("Downloads by task", "Bytes that each task has read from the stores in the last 30 days.", "bytes", (f"sum by (task) (max by (vault, store, task) ({C}store_downloaded_bytes))", "{{task}}")),
+            bars("Requests by task", "Requests that each task has sent to the stores in the last 30 days.", "short", (f"sum by (task) (max by (vault, store, task) ({C}store_requests))", "{{task}}")),
+            bars("Downloads next month", "Bytes that each task will read in the next 30 days, at its recent rate.", "bytes", (f"sum by (task) (max by (vault, store, task) ({C}store_forecast_downloaded_bytes))", "{{task}}")),
+            bars("Cost next month", "The forecast for the next 30 days. It needs `tresor vault store set --prices`, and has the currency of those prices.", "short", (f"sum by (task) (max by (vault, store, task) ({C}store_forecast_cost))", "{{task}}")),
+        ]),
         ("Space", [
             series("Stored and needed", "The size of each vault, as the newest garbage collection run found it, and how much of it the points need.", "bytes", [(f"max by (vault) ({C}vault_stored_bytes)", "{{vault}} stored"), (f"max by (vault) ({C}vault_needed_bytes)", "{{vault}} needed")]),
             bars("Will be freed", "No point needs this data. Garbage collection deletes it after a day, and after the end of older backups.", "bytes", (f"max by (vault) ({C}vault_struck_bytes)", "{{vault}}")),

@@ -38,6 +38,8 @@ pub mod address;
 pub mod build_info;
 pub mod causes;
 pub mod consistency;
+#[doc(hidden)]
+pub mod costs;
 pub mod counts;
 #[doc(hidden)]
 pub mod disk_record;

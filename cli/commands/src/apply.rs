@@ -75,6 +75,7 @@ async fn preview(cluster: &Cluster, config: &mut ConfigFiles, prune: bool) -> Re
 fn method(request: &Request) -> &'static str {
     match request {
         Request::CreateVault(_) => "CreateVault",
+        Request::SetPrices(_) => "SetPrices",
         Request::SetStorageClass(_) => "SetStorageClass",
         Request::SetQuota(_) => "SetQuota",
         Request::AddStore(_) => "AddStore",
@@ -118,6 +119,7 @@ async fn send(app: &App, cluster: &Cluster, request: Request, secrets: &Secrets)
         Request::CreateVault(request) => {
             _ = Box::pin(wait_done(app, cluster, cluster.create_vault(request).await?)).await?;
         }
+        Request::SetPrices(request) => _ = cluster.set_prices(request).await?,
         Request::SetStorageClass(request) => _ = cluster.set_storage_class(request).await?,
         Request::SetQuota(request) => _ = cluster.set_quota(request).await?,
         Request::AddStore(request) => {

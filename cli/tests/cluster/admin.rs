@@ -155,6 +155,7 @@ played! {
     remove_vault(RemoveVaultRequest) -> Empty;
     delete_vault(DeleteVaultRequest) -> Job;
     add_store(AddStoreRequest) -> Store;
+    set_prices(SetPricesRequest) -> Vault;
     set_storage_class(SetStorageClassRequest) -> Vault;
     accept_loss(AcceptLossRequest) -> Vault;
     start_backup_copy(StartBackupCopyRequest) -> Job;

@@ -27,6 +27,7 @@ pub(crate) mod restore_many;
 pub(crate) mod settings;
 pub(crate) mod sign_in;
 pub(crate) mod vault;
+pub(crate) mod vault_costs;
 mod vault_usage;
 pub(crate) mod vaults;
 pub(crate) mod worker;

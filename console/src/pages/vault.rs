@@ -75,6 +75,9 @@ struct Page {
     usage: Usage,
     backlogs: Vec<String>,
     scrubs: Vec<String>,
+    costs: Vec<super::vault_costs::StoreCosts>,
+    /// How prices limit repacking; may be empty.
+    repacking: String,
     /// A note on the cost of adding a replica.
     copy: String,
     copy_command: String,
@@ -258,6 +261,8 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         turn_why: ask.frame.who.may("FailOver"),
         space: space(clock, sweep),
         usage,
+        costs: vault.costs.iter().map(Into::into).collect(),
+        repacking: vault.repacking,
         scrubs: vault.scrubs.iter().map(|scrub| scrub.summary.clone()).collect(),
         backlogs: vault
             .backlogs
@@ -411,6 +416,17 @@ mod tests {
                 usage: Usage::default(),
                 backlogs: Vec::new(),
                 scrubs: vec![name.to_owned()],
+                costs: vec![From::from(&v1::StoreCosts {
+                    url: name.to_owned(),
+                    prices: name.to_owned(),
+                    maintenance_budget: name.to_owned(),
+                    tasks: vec![v1::TaskTraffic {
+                        task: name.to_owned(),
+                        ..Default::default()
+                    }],
+                    ..Default::default()
+                })],
+                repacking: name.to_owned(),
                 copy: name.to_owned(),
                 copy_command: name.to_owned(),
                 kit: name.to_owned(),

@@ -136,6 +136,9 @@ struct VaultRow {
     days_until_full: Option<u64>,
     #[serde(flatten)]
     space: Space,
+    /// The stores with traffic in the last 30 days, whatever the window. Empty in a report that filters items.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    costs: Vec<v1::StoreCosts>,
 }
 
 #[derive(Debug, Serialize)]
@@ -380,6 +383,13 @@ impl Fold {
                     bytes_stored_per_month: per_day.map(|bytes| bytes.saturating_mul(MONTH)),
                     days_until_full: until_full(space.bytes_in_store.or(stored), per_day),
                     space,
+                    costs: known
+                        .vault
+                        .costs
+                        .iter()
+                        .filter(|store| !self.some_items && !store.tasks.is_empty())
+                        .cloned()
+                        .collect(),
                 }
             })
             .collect();

@@ -422,6 +422,18 @@ pub(super) fn describe(state: &State, command: &Command) -> (AuditAction, String
                 class.map_or("default", |class| class.name())
             ),
         ),
+        Command::SetPrices { vault, store, pricing } => {
+            let prices = pricing
+                .as_ref()
+                .map_or_else(|| String::from("off"), |pricing| pricing.prices.to_string());
+            let budget = pricing.as_ref().and_then(|pricing| pricing.maintenance_budget);
+            let budget = budget.map(|budget| format!("; budget for maintenance {budget}"));
+            let store = store_name(state, *vault, *store);
+            (
+                AuditAction::SetPrices,
+                format!("{store}: {prices}{}", budget.unwrap_or_default()),
+            )
+        }
         Command::AcceptRisk { vault, risk } => risk.audit_entry(state, *vault),
         Command::Divide { job, .. } => (AuditAction::DivideJob, format!("job {job}")),
         Command::NoteCopied { job, .. } => (AuditAction::NoteCopied, format!("job {job}")),

@@ -522,6 +522,13 @@ pub enum Command {
         vault: VaultId,
         risk: super::integrity::Risk,
     },
+    /// `None`: the store has no prices.
+    #[doc(hidden)]
+    SetPrices {
+        vault: VaultId,
+        store: u16,
+        pricing: Option<super::tagged::Tagged<super::costs::StorePricing>>,
+    },
 }
 
 impl Command {
@@ -573,7 +580,10 @@ impl Command {
                 to: to @ (BOUNDS_FORM | OBSERVATIONS_FORM | DAMAGE_FORM),
             } => *to,
             Self::Observe(
-                Observation::ProtocolLevel(..) | Observation::Unaccounted(..) | Observation::StartPlans(..),
+                Observation::ProtocolLevel(..)
+                | Observation::Unaccounted(..)
+                | Observation::StartPlans(..)
+                | Observation::Traffic(..),
             )
             | Self::Extended(_, Extension::FoundBy(_) | Extension::Disks(_))
             | Self::NoteStore {

@@ -50,6 +50,7 @@ pub enum RowSelector {
     Damage(VaultId),
     Unaccounted(VaultId),
     DiskRecord(ItemId),
+    Prices(VaultId),
 }
 
 impl State {
@@ -126,6 +127,7 @@ impl State {
             RowSelector::Origin(id) => self.origins.stored(66, &id),
             RowSelector::ExcludedDisks(id) => self.exclusions.stored(69, &id),
             RowSelector::DiskRecord(id) => self.disk_records.stored(78, &id),
+            RowSelector::Prices(id) => self.prices.stored(80, &id),
             RowSelector::Note(id) => self.notes.stored(25, &id),
             RowSelector::Together(id) => self.together.stored(26, &id),
             RowSelector::Sweep(id) => self.sweeps.stored(27, &id),

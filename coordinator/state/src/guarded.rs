@@ -263,6 +263,8 @@ impl State {
             C::SetStore { .. } | C::RemoveStore { .. } | C::TurnStores { .. } | C::SetLock { .. } => whole(true),
             // A class may keep the packs in one zone only, and it changes what garbage collection spares.
             C::SetStorageClass { .. } => whole(true),
+            // Prices only delay the freeing of space.
+            C::SetPrices { .. } => whole(false),
             // A waiver has an effect only with a removal or a move, which need their own approval.
             C::AcceptRisk { risk, .. } => whole(*risk == crate::integrity::Risk::Loss),
             // After the removal of a store, the quorum follows the stores that are left.

@@ -26,7 +26,7 @@
 //! | 14 | site recovery |
 //! | 15 | key slots, providers, object locks, approvals, the ransomware signal, tenants, old values in the audit trail |
 //! | 16 | the locations of VMs, the hosts of workers, the owners of holds and of restored machines, the history of the clock, inherited protections, ephemeral workers, backups beside maintenance, the preflight of recovery plans, backup copies, storage classes, excluded disks, offers to tenants |
-//! | 17 | damage tables, scrubs, points that a takeover has missed, the protocol levels of workers |
+//! | 17 | damage tables, scrubs, points that a takeover has missed, the protocol levels of workers, the prices and traffic of stores |
 //!
 //! The first store check raises the log to version 12, once all coordinators know it.
 //!
@@ -63,6 +63,8 @@ mod clock;
 mod clock_events;
 mod cluster;
 pub mod conditions;
+#[doc(hidden)]
+pub mod costs;
 #[doc(hidden)]
 pub mod damage;
 mod dates;
@@ -331,6 +333,9 @@ pub struct State {
     former_vaults: Table<VaultId, Tagged<former_protections::FormerVault>>,
     start_plans: Table<ItemId, Tagged<start_plans::StartPlan>>,
     disk_records: Table<ItemId, Tagged<tresor_vocabulary::disk_record::DiskRecord>>,
+    prices: Table<VaultId, Tagged<costs::VaultPricing>>,
+    /// By vault and day.
+    traffic: Table<(VaultId, u64), Tagged<costs::VaultTraffic>>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -360,7 +365,8 @@ macro_rules! with_tables {
             (64, policy_copies) (65, copy_links) (66, origins) (67, pending_copies) (68, storage_classes)
             (69, exclusions) (70, rule_options) (71, channel_owners)
             (72, damage) (73, integrity) (74, unaccounted) (75, protocol_levels)
-            (76, former_points) (77, former_vaults) (78, disk_records) (79, start_plans))
+            (76, former_points) (77, former_vaults) (78, disk_records) (79, start_plans)
+            (80, prices) (81, traffic))
     };
 }
 
@@ -598,6 +604,9 @@ impl State {
             Command::Access(change) => self.change_access(change),
             Command::Extended(command, extension) => {
                 self.decide_extended(index, &extensions::plain_entry(entry, command), extension)
+            }
+            Command::SetPrices { vault, store, pricing } => {
+                self.set_prices(*vault, *store, pricing.as_deref().copied())
             }
             Command::AcceptRisk { vault, risk } => self.accept_risk(*vault, *risk),
             Command::Observe(observation) => self.record(observation),

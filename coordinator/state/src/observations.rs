@@ -16,6 +16,7 @@ use super::entry::Time;
 use super::locations::LocationChange;
 use super::{ITEMS_MAX, State};
 use crate::accounting::Unaccounted;
+use crate::costs::VaultTraffic;
 use crate::protections::Carried;
 use crate::start_plans::StartPlan;
 use crate::tagged::Tagged;
@@ -47,6 +48,8 @@ pub enum Observation {
     /// What the claim job of a vault has not found.
     Unaccounted(VaultId, Tagged<Unaccounted>),
     StartPlans(VaultId, Vec<(ItemId, Tagged<StartPlan>)>),
+    /// What workers have sent to a vault's stores, and read from them, since the last such entry.
+    Traffic(VaultId, Tagged<VaultTraffic>),
 }
 
 /// A host as a worker reports it. An id that the worker does not know is empty.
@@ -129,6 +132,7 @@ impl State {
             Observation::ProtocolLevel(worker, level) => return self.note_protocol_level(*worker, *level),
             Observation::Unaccounted(vault, found) => return self.note_unaccounted(*vault, found),
             Observation::StartPlans(vault, plans) => return self.note_start_plans(*vault, plans),
+            Observation::Traffic(vault, traffic) => return self.note_traffic(*vault, traffic),
             Observation::WorkerHost(worker, host) => {
                 let mut row = self.checked_hosts(*worker, host)?;
                 row.host = Some(host.clone());

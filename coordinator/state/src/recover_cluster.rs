@@ -89,7 +89,11 @@ impl State {
         self.points.change_all(|point| point.hidden = point.hidden.map(|_| now));
         self.clock.form = self.clock.form.max(FIRST_FORM);
         // Catalogues have different ages, and the log version may come from an older one.
-        if !self.damage.is_empty() || !self.unaccounted.is_empty() || !self.disk_records.is_empty() {
+        if !self.damage.is_empty()
+            || !self.unaccounted.is_empty()
+            || !self.disk_records.is_empty()
+            || !self.prices.is_empty()
+        {
             self.clock.form = self.clock.form.max(crate::damage::DAMAGE_FORM);
         }
         self.clock.expiry_stopped = Some(FOUNDED_AGAIN);
@@ -208,6 +212,8 @@ impl State {
         self.protections.retain(|id, _| vaults.contains(id));
         self.item_drills.retain(|id, _| items.contains(id));
         self.storage_classes.retain(|id, _| vaults.contains(id));
+        self.prices.retain(|id, _| vaults.contains(id));
+        self.traffic.retain(|(id, _), _| vaults.contains(id));
         self.sites.retain(|id, _| vaults.contains(id));
         self.site_evidence.retain(|id, _| vaults.contains(id));
         self.start_plans.clear();

@@ -49,6 +49,7 @@ impl Subject {
             | Command::TurnStores { vault, .. }
             | Command::SetLock { vault, .. }
             | Command::AcceptRisk { vault, .. }
+            | Command::SetPrices { vault, .. }
             | Command::SetStorageClass { vault, .. }
             | Command::SetLeast { vault, .. } => Self::Vault(*vault),
             Command::CreatePolicy { policy, .. }

@@ -237,6 +237,7 @@ impl State {
         self.locks.remove(&id);
         self.quotas.remove(&id);
         self.storage_classes.remove(&id);
+        self.forget_costs(id);
         self.forget_writer_rows(id);
         Ok(Reply::Done)
     }

@@ -260,6 +260,7 @@ impl Encoder {
         self.write(state, RowSelector::Keys(self.vault));
         self.write(state, RowSelector::Locks(self.vault));
         self.write(state, RowSelector::Quota(self.vault));
+        self.write(state, RowSelector::Prices(self.vault));
         self.write(state, RowSelector::Protections(self.vault));
         self.write(state, RowSelector::Site(self.vault));
         self.write(state, RowSelector::SiteEvidence(self.vault));

@@ -116,6 +116,8 @@ pub fn vault(state: &State, presence: &Presence, id: VaultId, vault: &Vault) -> 
             state.read_alone_every(id)
         }),
         scrubs: super::integrity::scrubs(state, id),
+        costs: super::costs::of_stores(state, id),
+        repacking: super::costs::repacking(state, id),
         unaccounted: super::integrity::unaccounted(state, id)
             .map(|(what, _)| format!("the store {what}"))
             .unwrap_or_default(),

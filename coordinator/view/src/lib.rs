@@ -28,6 +28,8 @@ pub mod compliance;
 pub mod conditions;
 pub mod config;
 pub mod convert;
+#[doc(hidden)]
+pub mod costs;
 mod disk_coverage;
 pub mod drills;
 pub mod error;

@@ -213,12 +213,31 @@ impl Drop for Pending<'_> {
 pub struct Metered<B> {
     inner: B,
     counters: Arc<Counters>,
+    has_spans: bool,
 }
 
 impl<B: Backend> Metered<B> {
     /// Counts into `counters`.
     pub fn new(inner: B, counters: Arc<Counters>) -> Self {
-        Self { inner, counters }
+        Self {
+            inner,
+            counters,
+            has_spans: true,
+        }
+    }
+
+    /// Counts the requests to a store that is metered already, and so has its spans.
+    #[doc(hidden)]
+    pub fn again(inner: B, counters: Arc<Counters>) -> Self {
+        Self {
+            inner,
+            counters,
+            has_spans: false,
+        }
+    }
+
+    fn span(&self, kind: &'static str, name: &str) -> Span {
+        if self.has_spans { span(kind, name) } else { Span::none() }
     }
 
     async fn count<T>(
@@ -247,7 +266,7 @@ impl<B: Backend> Metered<B> {
         request: impl Future<Output = Result<(), BackendError>> + Send,
     ) -> Result<(), BackendError> {
         let length: usize = buffers.iter().map(Bytes::len).sum();
-        let span = span("put", name);
+        let span = self.span("put", name);
         span.record("bytes", length);
         self.count(span, PUTS, request).await?;
         self.counters.now().traffic.bytes_put += length as u64;
@@ -282,7 +301,7 @@ impl<B: Backend> Backend for Metered<B> {
     }
 
     async fn read(&self, name: &str, max: usize) -> Result<Bytes, BackendError> {
-        let span = span("get", name);
+        let span = self.span("get", name);
         let bytes = self.count(span.clone(), GETS, self.inner.read(name, max)).await?;
         span.record("bytes", bytes.len());
         self.counters.now().traffic.bytes_got += bytes.len() as u64;
@@ -290,7 +309,7 @@ impl<B: Backend> Backend for Metered<B> {
     }
 
     async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, BackendError> {
-        let span = span("get", name);
+        let span = self.span("get", name);
         let read = self.inner.read_range(name, range);
         let bytes = self.count(span.clone(), GETS, read).await?;
         span.record("bytes", bytes.len());
@@ -299,7 +318,7 @@ impl<B: Backend> Backend for Metered<B> {
     }
 
     async fn length(&self, name: &str) -> Result<u64, BackendError> {
-        let span = span("head", name);
+        let span = self.span("head", name);
         self.count(span, HEADS, self.inner.length(name)).await
     }
 
@@ -323,7 +342,7 @@ impl<B: Backend> Backend for Metered<B> {
     }
 
     async fn delete(&self, name: &str) -> Result<(), BackendError> {
-        let span = span("delete", name);
+        let span = self.span("delete", name);
         self.count(span, DELETES, self.inner.delete(name)).await
     }
 
@@ -334,7 +353,7 @@ impl<B: Backend> Backend for Metered<B> {
     async fn delete_many(&self, names: &[String]) -> Result<(), BackendError> {
         match names {
             [first, _, ..] if self.deletes_at_once() > 1 => {
-                let span = span("delete", first);
+                let span = self.span("delete", first);
                 self.count(span, DELETES, self.inner.delete_many(names)).await
             }
             _ => delete_each(self, names).await,

@@ -44,6 +44,8 @@ pub use moved::{Moved, put_moved, read_moved};
 pub use moved_places::RelocationResolver;
 pub use names::{VaultListing, read_names};
 pub use plan::{CondemnedTotals, ListNumbers, PlanInput, PlannedList, plan_list, plan_moves};
+#[doc(hidden)]
+pub use plan::{RepackLimits, plan_list_within};
 pub use step_result::{
     FrameNeeds, KEPT_MAX, PAPER_TARGET, PackNeeds, PlaceRanges, StepResult, StepResultWriter, read_papers,
 };

@@ -26,6 +26,39 @@ const SMALL_TOGETHER: usize = 4;
 /// Packs with a smaller live share, in thousandths, are compacted, which improves restore locality. A higher value would copy much to free little.
 const NEEDED_MIN: u64 = 700;
 
+/// Where downloads are costly, only packs below this length are compacted for their length alone.
+const TINY: u64 = 1 << 20;
+
+/// Limits the repacking that only saves space or requests. ◆ Damaged packs, and those with forgotten data, wait for no price.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RepackLimits {
+    /// Repacking pays below this live share, in thousandths.
+    pub live_share: u32,
+    /// The live bytes that the budget allows to move.
+    pub bytes: u64,
+}
+
+impl RepackLimits {
+    /// For stores without prices.
+    pub const NONE: Self = Self {
+        live_share: 1000,
+        bytes: u64::MAX,
+    };
+
+    /// Why a pack of this length and live share is worth repacking, if it is.
+    fn reason(self, length: u64, share: u64) -> Option<CondemnReason> {
+        let pays_below = NEEDED_MIN.min(self.live_share.into());
+        let is_cheap = pays_below == NEEDED_MIN;
+        match () {
+            // Even a nearly empty small pack waits for others, because it wastes little.
+            () if length < SMALL && (is_cheap || length < TINY || share < pays_below) => Some(CondemnReason::Small),
+            () if share < pays_below => Some(CondemnReason::PartlyNeeded),
+            () => None,
+        }
+    }
+}
+
 /// The inputs for planning a pack list.
 pub struct PlanInput<'a> {
     /// The id of the new list.
@@ -142,6 +175,16 @@ struct Candidate {
 ///
 /// Fails if points need a pack that an earlier list deleted. Then the marks are wrong, or data is lost.
 pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64, PackNeeds)>>) -> Result<PlannedList> {
+    plan_list_within(input, RepackLimits::NONE, needs)
+}
+
+/// As [`plan_list`], for stores with prices.
+#[doc(hidden)]
+pub fn plan_list_within(
+    input: &PlanInput<'_>,
+    limits: RepackLimits,
+    needs: impl Iterator<Item = Result<(u64, PackNeeds)>>,
+) -> Result<PlannedList> {
     let mut list = List::new(input.id);
     list.open.clone_from(input.open);
     list.former = former(input);
@@ -183,10 +226,7 @@ pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64,
                 let reason = match () {
                     () if (input.damaged)(pack) => Some(CondemnReason::Damaged),
                     () if forgotten.contains_key(&pack) => Some(CondemnReason::Forgotten),
-                    // Even a nearly empty small pack waits for others, because it wastes little.
-                    () if length < SMALL => Some(CondemnReason::Small),
-                    () if share < NEEDED_MIN => Some(CondemnReason::PartlyNeeded),
-                    () => None,
+                    () => limits.reason(length, share),
                 };
                 candidates.extend(reason.map(|reason| Candidate {
                     reason,
@@ -214,7 +254,7 @@ pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64,
         }
         next = next_pack(&mut needs)?;
     }
-    for number in choose(candidates, left) {
+    for number in choose(candidates, left, limits.bytes.saturating_sub(input.moves_max - left)) {
         fates[number] = PackVerdict::Struck;
     }
     let mut struck: BTreeMap<u64, CondemnedTotals> = BTreeMap::new();
@@ -377,14 +417,16 @@ fn fate(input: &PlanInput<'_>, list: &List, pack: PackId, needed: Option<u64>) -
 }
 
 /// Chooses packs with live data to condemn, until the move budget `left` is used up. Returns their indexes in the listing.
-fn choose(mut candidates: Vec<Candidate>, mut left: u64) -> Vec<usize> {
+/// Packs that only save space must also fit into the `affordable` bytes.
+fn choose(mut candidates: Vec<Candidate>, mut left: u64, affordable: u64) -> Vec<usize> {
     candidates.sort_unstable();
     let first_small = candidates.partition_point(|candidate| candidate.reason < CondemnReason::Small);
     // Take small packs in the order of writing, so that neighbours are compacted together.
     candidates[first_small..].sort_unstable_by_key(|candidate| candidate.number);
     let (mut chosen, mut moved) = (Vec::new(), 0);
     for candidate in &candidates {
-        if left == 0 {
+        let is_optional = candidate.reason >= CondemnReason::PartlyNeeded;
+        if left == 0 || is_optional && moved + u64::from(candidate.needed) > affordable {
             break;
         }
         left = left.saturating_sub(candidate.needed.into());

@@ -125,6 +125,7 @@ closed_set! {
         SetFreeingOfSpace = "set freeing of space",
         SetLimit = "set limit",
         SetLocks = "set locks",
+        SetPrices = "set prices",
         SetQuota = "set quota",
         SetStorageClass = "set storage class",
         AcceptLoss = "accept loss",
@@ -303,6 +304,7 @@ impl AuditAction {
             | Self::SetFreeingOfSpace
             | Self::SetLimit
             | Self::SetLocks
+            | Self::SetPrices
             | Self::SetQuota
             | Self::SetStorageClass
             | Self::AcceptLoss

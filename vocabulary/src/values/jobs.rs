@@ -39,6 +39,31 @@ closed_set! {
 }
 
 closed_set! {
+    /// The purpose of a store's traffic.
+    TrafficTask {
+        Backup = "backup",
+        Restore = "restore",
+        Drill = "drill",
+        BackupCopy = "backup copy",
+        Replication = "replication",
+        Verify = "verify",
+        GarbageCollection = "garbage collection",
+        /// Catalogues, keys, locks, the index and recovery plans.
+        Other = "other",
+    }
+}
+
+impl TrafficTask {
+    /// Whether it counts against a store's budget for maintenance.
+    pub const fn is_maintenance(self) -> bool {
+        match self {
+            Self::Verify | Self::GarbageCollection => true,
+            Self::Backup | Self::Restore | Self::Drill | Self::BackupCopy | Self::Replication | Self::Other => false,
+        }
+    }
+}
+
+closed_set! {
     /// What a job does.
     JobKind {
         Backup = "backup",

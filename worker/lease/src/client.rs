@@ -422,6 +422,11 @@ impl<C: Channels> Coordinator for Client<C> {
         one_try!(self, CALL, report_health(message))
     }
 
+    async fn report_traffic(&self, traffic: Vec<v1::ReportedTraffic>) -> Result<(), CallError> {
+        let message = v1::ReportTrafficRequest { traffic };
+        one_try!(self, LOG, report_traffic(message)).map(|v1::ReportTrafficResponse {}| ())
+    }
+
     async fn exchange_batches(
         &self,
         message: v1::ExchangeBatchesRequest,

@@ -612,6 +612,12 @@ pub trait Coordinator: Send + Sync + 'static {
         Ok(v1::ReportHealthResponse::default())
     }
 
+    /// Reports the traffic of this worker's stores since the last report. By default nobody learns of it.
+    #[doc(hidden)]
+    async fn report_traffic(&self, _traffic: Vec<v1::ReportedTraffic>) -> Result<(), CallError> {
+        Ok(())
+    }
+
     /// What this worker must reach, for `tresor doctor`.
     #[doc(hidden)]
     async fn check_targets(&self) -> Result<v1::CheckTargetsResponse, CallError> {

@@ -143,6 +143,20 @@ impl LeaseStores {
         }
     }
 
+    /// Replaces each open store by a view of it. `view` also gets the store's URL in the lease, which is `url` for a single store.
+    pub(crate) fn wrap(&mut self, url: &str, view: impl Fn(&str, OpenStore) -> OpenStore) {
+        match self {
+            Self::One(store) => *store = view(url, store.clone()),
+            Self::Several { places, .. } => {
+                for place in places {
+                    if let Ok(store) = &mut place.opened {
+                        *store = view(&place.store.url, store.clone());
+                    }
+                }
+            }
+        }
+    }
+
     /// The main store's canonical URL. `url` is the lease's.
     pub fn url(&self, url: &str) -> String {
         let open = match self {

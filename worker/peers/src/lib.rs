@@ -23,5 +23,6 @@ mod metadata_cache;
 mod meter;
 pub mod relay;
 pub mod slots;
+pub mod traffic;
 pub mod unfinished_disks;
 pub mod vaults;

@@ -34,6 +34,7 @@ use tresor_storage::vault::spares::Spare;
 use tresor_storage::vault::{Vault, VaultReader, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{JobId, VaultId, hex};
+use tresor_vocabulary::values::TrafficTask;
 use tresor_worker_disk::unfinished::UnfinishedDisks;
 use tresor_worker_host::blocking::{alone, blocking, lock};
 use tresor_worker_lease::job_error::JobError;
@@ -50,6 +51,7 @@ use tresor_worker_pipeline::{files, index};
 use super::key_loans::KeyLoans;
 use super::lease_stores::{LeaseStores, Reach};
 use super::metadata_cache::DiskCache;
+use super::traffic::TrafficLedger;
 use super::unfinished_disks::UnfinishedDiskProbe;
 pub use crate::meter::Meter;
 use crate::slots::IndexNumbers;
@@ -78,6 +80,7 @@ pub struct Vaults {
     folder: PathBuf,
     pub limits: Arc<Limits>,
     pub loans: KeyLoans,
+    pub traffic: TrafficLedger,
     entries: Mutex<BTreeMap<VaultId, Arc<Entry>>>,
     metrics: Arc<dyn StoreMetrics>,
     looks: UnfinishedDiskProbe,
@@ -185,6 +188,7 @@ impl Vaults {
             limits,
             entries: Mutex::default(),
             loans: KeyLoans::default(),
+            traffic: TrafficLedger::default(),
             metrics,
             looks: UnfinishedDiskProbe::default(),
             cache,
@@ -270,25 +274,27 @@ impl Vaults {
     }
 
     /// Opens the vault of a lease, and checks that it is the one that the log names. All store requests obey the job's limits.
-    pub async fn open_for(&self, job: JobId, lease: &LeaseVault) -> Result<JobVault, JobError> {
+    pub async fn open_for(&self, job: (JobId, TrafficTask), lease: &LeaseVault) -> Result<JobVault, JobError> {
         self.open_with(job, lease, Vec::new(), &OnceLock::new()).await
     }
 
     /// As [`Self::open_for`], with stores that other workers relay, by number. `meter` counts requests from the first open on, even if that fails.
     pub async fn open_with(
         &self,
-        job: JobId,
+        (job, task): (JobId, TrafficTask),
         lease: &LeaseVault,
         relayed: Vec<(u16, OpenStore)>,
         meter: &OnceLock<Meter>,
     ) -> Result<JobVault, JobError> {
         let pace = |url: &str| self.limits.pace(job, url);
-        Ok(self.open_shared(lease, relayed, &pace, meter).await?.0)
+        Ok(self.open_shared((lease, task), relayed, &pace, meter).await?.0)
     }
 
     pub(crate) async fn open_for_slots(&self, lease: &LeaseVault) -> Result<SlotVault, JobError> {
         let (pace, meter) = (|_: &str| ThrottleChain::default(), OnceLock::new());
-        let (opened, places) = self.open_shared(lease, Vec::new(), &pace, &meter).await?;
+        let (opened, places) = self
+            .open_shared((lease, TrafficTask::Other), Vec::new(), &pace, &meter)
+            .await?;
         let vault = opened.vault;
         let (limits, url, same) = (Arc::clone(&self.limits), lease.url.clone(), Arc::clone(&vault));
         let limited = move || {
@@ -343,7 +349,7 @@ impl Vaults {
     /// Opens the vault in its shared stores. On failure it drops them, because an open directory would hide a disk that is mounted there later.
     async fn open_shared(
         &self,
-        lease: &LeaseVault,
+        (lease, task): (&LeaseVault, TrafficTask),
         relayed: Vec<(u16, OpenStore)>,
         pace: &(dyn Fn(&str) -> ThrottleChain + Send + Sync),
         meter: &OnceLock<Meter>,
@@ -353,6 +359,7 @@ impl Vaults {
         // If the job opens the vault again, the count goes on.
         let _ = meter.set(Meter::begin(places.counters()));
         places.relay(relayed);
+        places.wrap(&lease.url, |url, store| self.traffic.count(lease.id, url, task, store));
         let mut opened = self.open_at(lease, &places, pace, Arc::clone(&entry), None).await;
         if opened.as_ref().is_err_and(|error| Spare::may_help(error.kind()))
             && let Some(spare) = Box::pin(Spare::if_needed(places.for_attempt(&lease.url, pace).backend.as_ref())).await
@@ -383,6 +390,9 @@ impl Vaults {
         let entry = Arc::clone(lock(&self.entries).entry(lease.id).or_default());
         let mut places = self.places(&entry, lease).await?;
         places.relay(relayed);
+        places.wrap(&lease.url, |url, store| {
+            self.traffic.count(lease.id, url, TrafficTask::Verify, store)
+        });
         let (url, meter) = (places.url(&lease.url), Meter::begin(places.counters()));
         let objects = places.for_attempt(&lease.url, |url| self.limits.pace(job, url));
         let copies = objects

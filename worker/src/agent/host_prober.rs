@@ -12,6 +12,7 @@ use std::time::Duration;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PointId};
+use tresor_vocabulary::values::TrafficTask;
 use tresor_worker_disk::source;
 use tresor_worker_host::blocking::blocking;
 use tresor_worker_hypervisor::live::define::VmRestore;
@@ -101,7 +102,7 @@ impl HostProber {
     }
 
     async fn diff(&self, pair: v1::PointPair, vault: &LeaseVault) -> Result<v1::PointDiff, JobError> {
-        let opened = self.vaults.open_for(JobId(0), vault).await?;
+        let opened = self.vaults.open_for((JobId(0), TrafficTask::Other), vault).await?;
         let mut manifests = Vec::new();
         for named in [pair.from, pair.to].map(Option::unwrap_or_default) {
             let (Ok(item), Ok(point), Ok(hash)) = (
@@ -157,7 +158,7 @@ impl HostProber {
         let Some(asked) = &message.rollback else {
             return Box::pin(self.plan((work, message.allow_backing), vault, starts_now)).await;
         };
-        let opened = self.vaults.open_for(JobId(0), vault).await?;
+        let opened = self.vaults.open_for((JobId(0), TrafficTask::Other), vault).await?;
         let point = read_logged(&opened.vault, work.item, work.point, &work.manifest).await?;
         let reader = opened.reader(None);
         let rollback = match rollback::prepare(self.machines.as_ref(), (&reader, &point), work, asked).await {
@@ -204,7 +205,7 @@ impl HostProber {
         starts_now: bool,
     ) -> Result<v1::RestorePlan, JobError> {
         // No job has id 0, so only the store's limits apply.
-        let opened = self.vaults.open_for(JobId(0), vault).await?;
+        let opened = self.vaults.open_for((JobId(0), TrafficTask::Other), vault).await?;
         let manifest = read_logged(&opened.vault, work.item, work.point, &work.manifest).await?;
 
         let names: Vec<String> = Some(work.disk.clone())

@@ -137,7 +137,12 @@ impl Job {
     pub(crate) async fn open_vault(&self) -> Result<JobVault, JobError> {
         self.enter(Stage::Opening);
         let (id, vault) = (self.lease.id.job, &self.lease.vault);
-        let opening = self.vaults.open_with(id, vault, self.relayed(), &self.meter);
+        let opening = self.vaults.open_with(
+            (id, work::traffic_task(&self.lease.work)),
+            vault,
+            self.relayed(),
+            &self.meter,
+        );
         let vault = Box::pin(self.unless_stopped(opening)).await?;
         let _ = self.opened.set(Arc::clone(&vault.vault));
         if let Some(copies) = vault.vault.copies() {

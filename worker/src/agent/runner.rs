@@ -8,6 +8,8 @@
 //!    lease has ended or its job is cancelled.
 //! 4. If a coordinator is unreachable, refuses calls or sends invalid replies, only new work has to wait. The loop ends only on shutdown.
 
+mod reports;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -34,7 +36,7 @@ use tresor_worker_peers::slots::Slots;
 use tresor_worker_peers::slots::watch::follow;
 use tresor_worker_pipeline::limits::{Limits, PENDING_PAUSE};
 
-use super::calls::{self, PAUSES};
+use super::calls::PAUSES;
 use super::config::AgentConfig;
 use super::error::AgentError;
 use super::failure::Failure;
@@ -55,8 +57,6 @@ const POLL_PAUSE: Duration = Duration::from_millis(200);
 const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How often idle vaults are closed.
 const UPKEEP: Duration = Duration::from_secs(30);
-/// Maximum number of attempt logs in flight. Further logs are dropped.
-const LOGS_MAX: usize = 64;
 /// How long a shutdown waits for logs in flight.
 const LOGS_LEAVING: Duration = Duration::from_secs(3);
 /// How long a shutdown waits for the attempts' final reports. A new leader is elected within seconds.
@@ -201,6 +201,7 @@ impl Agent {
                         Ok(None) => {}
                         Err(error) => tracing::error!(%error, "the task of an attempt ended with an error"),
                     }
+                    self.report_traffic();
                     (self.life, Event::Ended)
                 }
                 Some(_) = self.logs.join_next() => (self.life, Event::Time),
@@ -233,6 +234,7 @@ impl Agent {
             ended.into_iter().for_each(|(id, log)| self.report_log(id, log));
         }
         self.jobs.shutdown().await;
+        self.report_traffic();
         let logs = async { while self.logs.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(LOGS_LEAVING, logs).await;
         if !shutdown.is_cancelled() {
@@ -567,16 +569,6 @@ impl Agent {
             job::report_failure(coordinator.as_ref(), &id, &failure, &give_up).await;
             None
         });
-    }
-
-    /// Sends the log of an ended attempt in the background. This is best effort, with a short timeout.
-    fn report_log(&mut self, id: LeaseId, log: Vec<u8>) {
-        if self.logs.len() >= LOGS_MAX {
-            tracing::debug!(lease = %id, "dropped the log of an attempt, because too many wait");
-            return;
-        }
-        let coordinator = Arc::clone(&self.coordinator);
-        self.logs.spawn(calls::send_log(coordinator, id, log));
     }
 
     fn beaten(&mut self, sent: Instant, named: &[LeaseId], answer: Result<HeartbeatReply, CallError>, now: Instant) {

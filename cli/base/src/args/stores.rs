@@ -1,5 +1,6 @@
 //! `tresor vault store …`, `tresor vault fail-over` and `tresor vault seed`: vaults with several stores.
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use tresor_vocabulary::values::StoreRole;
@@ -201,6 +202,16 @@ pub struct StoreSetArgs {
     /// default of `tresor vault sweep --min-age`
     #[arg(long, value_name = "CLASS", conflicts_with_all = ["role", "least", "read_every", "lock"])]
     pub storage_class: Option<String>,
+
+    /// The store's prices, such as storage=0.023,download=0.09,reads=0.0004,writes=0.005, or `off`. They are for a GB and
+    /// month, a GB, and 1,000 requests. Garbage collection then repacks only where that pays
+    #[arg(long, value_name = "PRICES", value_parser = NonEmptyStringValueParser::new(), conflicts_with_all = ["role", "least", "read_every", "lock", "storage_class"])]
+    pub prices: Option<String>,
+
+    /// Stop repacking while verify and garbage collection have cost this much in 30 days, or `off`
+    #[arg(long, value_name = "AMOUNT", value_parser = NonEmptyStringValueParser::new(), conflicts_with_all = ["role", "least", "read_every", "lock", "storage_class"])]
+    pub maintenance_budget: Option<String>,
+
     /// Who can end a lock early [default: the present mode, or compliance]
     #[arg(long, value_name = "MODE", requires = "lock", value_parser = word_of([("compliance", "Nobody"), ("governance", "Privileged users of the store")]))]
     pub lock_mode: Option<String>,

@@ -3,6 +3,7 @@
 mod accept_loss;
 mod backup_readiness;
 mod cluster;
+mod costs;
 mod create;
 mod gc_run;
 mod key;

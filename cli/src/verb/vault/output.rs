@@ -8,6 +8,7 @@ use tresor_proto::v1;
 use tresor_vocabulary::human::{self, Table};
 use tresor_vocabulary::values::Verdict;
 
+use super::costs::CostsOutput;
 use super::key_slots;
 use super::locks::LocksOutput;
 use super::space::SpaceOutput;
@@ -56,6 +57,8 @@ pub(crate) struct VaultOutput {
     quota: Option<QuotaOutput>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     storage_classes: BTreeMap<String, String>,
+    #[serde(flatten)]
+    costs: CostsOutput,
 }
 
 #[derive(Debug, Serialize)]
@@ -91,6 +94,7 @@ impl From<v1::StoreScrub> for ScrubOutput {
 impl From<v1::Vault> for VaultOutput {
     fn from(vault: v1::Vault) -> Self {
         Self {
+            costs: CostsOutput::of(&vault),
             format: key_slots::listing(&vault).upgraded.then_some(2),
             vault: vault.name,
             id: vault.id,
@@ -223,11 +227,12 @@ impl VaultOutput {
                 .iter()
                 .map(|left| ("backlog", human::backlog(&left.task, left.bytes, left.seconds_left))),
         );
+        pairs.extend(self.costs.pairs());
         pairs.extend(from_store);
-        let text = human::pairs(&pairs);
+        let (text, traffic) = (human::pairs(&pairs), self.costs.tables());
         match self.stores.as_slice() {
-            [] => text,
-            stores => format!("{text}\n\n{}", store_shown::table(stores, now)),
+            [] => text + &traffic,
+            stores => format!("{text}\n\n{}{traffic}", store_shown::table(stores, now)),
         }
     }
 }

@@ -11,6 +11,7 @@ use tresor_storage::vault::claim::holder;
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{VaultId, hex};
 
+use super::costs::CostsOutput;
 use super::key::{self, SlotOutput};
 use super::output::ScrubOutput;
 use super::space::SpaceOutput;
@@ -71,6 +72,8 @@ struct VaultOutput {
     scrubs: Vec<ScrubOutput>,
     /// The vault's current stores, if it has several.
     copies: Vec<store_shown::StoreOutput>,
+    #[serde(flatten)]
+    costs: CostsOutput,
 }
 
 pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliError> {
@@ -111,6 +114,7 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
         ..managed.clone()
     });
     let shown = VaultOutput {
+        costs: CostsOutput::of(&managed),
         vault: vault.name.clone(),
         id: vault.vault.id.to_string(),
         url: vault.url.clone(),

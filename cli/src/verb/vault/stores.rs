@@ -376,9 +376,16 @@ async fn set(app: &App, cluster: &Cluster, args: StoreSetArgs) -> Result<Answer,
     if let (Some(store), Some(class)) = (&args.store, &args.storage_class) {
         return super::storage_class::set(app, cluster, &args.name, store, class).await;
     }
+    if let Some(store) = args
+        .store
+        .as_ref()
+        .filter(|_| args.prices.is_some() || args.maintenance_budget.is_some())
+    {
+        return super::costs::set(app, cluster, store, &args).await;
+    }
     if args.role.is_none() && args.read_every.is_none() && args.least.is_none() {
         return Err(CliError::usage(
-            "say what changes: --role, --read-every, --lock, --storage-class or --least",
+            "say what changes: --role, --read-every, --lock, --storage-class, --prices, --maintenance-budget or --least",
         ));
     }
     let vault = of_either(app, cluster, Some(&args.name)).await?;

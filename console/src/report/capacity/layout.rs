@@ -1,5 +1,7 @@
 //! Lays out the capacity report: summary, key figures, notes, charts and tables.
 
+use tresor_proto::v1;
+use tresor_vocabulary::costs::cost_text;
 use tresor_vocabulary::human;
 
 use super::{Capacity, DayRow, ItemRow, VaultRow};
@@ -179,8 +181,49 @@ impl Capacity {
         if self.totals.space.bytes_in_store.is_some() {
             sections.push(Section::Grid(self.space_grid()));
         }
+        if self.vaults.iter().any(|vault| !vault.costs.is_empty()) {
+            sections.push(Section::Grid(self.traffic_grid()));
+        }
         sections.push(Section::Grid(self.items_grid()));
         sections
+    }
+
+    fn traffic_grid(&self) -> Grid {
+        let mut rows: Vec<Vec<Cell>> = Vec::new();
+        for vault in &self.vaults {
+            for store in &vault.costs {
+                let has_prices = !store.prices.is_empty();
+                let mut add = |name: &str, task: &v1::TaskTraffic| {
+                    rows.push(vec![
+                        Cell::text(&vault.vault),
+                        Cell::text(human::url(&store.url)),
+                        Cell::text(name),
+                        bytes(Some(task.bytes_downloaded)),
+                        bytes(Some(task.bytes_uploaded)),
+                        Cell::count(task.requests),
+                        bytes(Some(task.forecast_bytes_downloaded)),
+                        bytes(Some(task.forecast_bytes_uploaded)),
+                        Cell::of(has_prices.then_some(task.forecast_cost), cost_text),
+                    ]);
+                };
+                store.tasks.iter().for_each(|task| add(&task.task, task));
+                if has_prices {
+                    let storage = v1::TaskTraffic {
+                        forecast_cost: store.storage_cost,
+                        ..Default::default()
+                    };
+                    add("storage", &storage);
+                }
+            }
+        }
+        let columns =
+            "vault, store, task, >downloaded, >uploaded, >requests, >next downloads, >next uploads, >next cost";
+        Grid::new(
+            "traffic",
+            "Traffic in the last 30 days, and the forecast for the next 30",
+            columns,
+            rows.into_iter(),
+        )
     }
 
     fn space_grid(&self) -> Grid {

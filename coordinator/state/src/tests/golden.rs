@@ -95,6 +95,8 @@ fn compare(now: &str, before: &[String]) {
 
 #[test]
 fn entries_of_every_kind_are_encoded_as_they_were() {
+    use crate::command::CommandKind;
+
     let mut kinds = BTreeSet::new();
     for (form, (entries, _)) in parts() {
         kinds.extend(entries.iter().map(|entry| entry.command.kind()));
@@ -104,7 +106,7 @@ fn entries_of_every_kind_are_encoded_as_they_were() {
     assert_eq!(
         kinds,
         (0..KINDS)
-            .chain([crate::command::CommandKind::AcceptRisk as u8])
+            .chain([CommandKind::AcceptRisk as u8, CommandKind::SetPrices as u8])
             .collect()
     );
 }

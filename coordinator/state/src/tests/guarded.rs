@@ -21,7 +21,7 @@ const HARMLESS: &str = "AddChannel AddEphemeralWorker AddMember AddStandby AddVa
     DropGivenUp EndSweep EndVisit ExpireLease Fail Found GrantSlots KeepLog Lease LeaveOut \
     MoveVault Note NoteCertificates NoteCopied NoteDeleted NoteHosts NoteSent NoteStore NoteTested \
     Observe RaiseVersion RecordDrill Register RemoveLimit RemovePolicy RemoveRule RemoveWorker \
-    ReportFindings RevokeToken SetItemDrills SetLimit ShowPoint StartVisit StopExpiry Tell \
+    ReportFindings RevokeToken SetItemDrills SetLimit SetPrices ShowPoint StartVisit StopExpiry Tell \
     TurnClockBack Unprotect";
 
 #[test]
@@ -47,6 +47,11 @@ fn every_command_is_marked_as_guarded_or_harmless() {
                     CommandKind::AcceptRisk => Command::AcceptRisk {
                         vault: VAULT,
                         risk: crate::integrity::Risk::Loss,
+                    },
+                    CommandKind::SetPrices => Command::SetPrices {
+                        vault: VAULT,
+                        store: 0,
+                        pricing: None,
                     },
                     _ => dice.command(*kind as u8),
                 },

@@ -42,6 +42,7 @@ pub(super) fn vault(state: &State, id: VaultId) -> Option<Settings> {
         .into_iter()
         .filter(|store| store.url != spec.url && store.stays());
     let class_of = |url: &str| state.storage_class(id, url).map_or("", |class| class.name()).to_owned();
+    let pricing = |url: &str| crate::costs::pricing_texts(state, id, url);
     Some(settings(&file::Vault {
         name: spec.name.clone(),
         store: spec.url.clone(),
@@ -49,10 +50,14 @@ pub(super) fn vault(state: &State, id: VaultId) -> Option<Settings> {
         profile: spec.profile.clone(),
         key_manager: key_manager(state, id),
         storage_class: class_of(&spec.url),
+        prices: pricing(&spec.url).0,
+        maintenance_budget: pricing(&spec.url).1,
         quota: state.quota(id).map_or(0, |(quota, _)| quota),
         replicas: others
             .map(|store| file::Replica {
                 storage_class: class_of(&store.url),
+                prices: pricing(&store.url).0,
+                maintenance_budget: pricing(&store.url).1,
                 store: store.url,
                 region: store.region,
                 role: store.role,

@@ -55,6 +55,8 @@ pub(super) struct Vault {
     pub profile: String,
     pub key_manager: String,
     pub storage_class: String,
+    pub prices: String,
+    pub maintenance_budget: String,
     pub quota: u64,
     pub replicas: Vec<Replica>,
     pub write_quorum: u32,
@@ -67,6 +69,8 @@ pub(super) struct Replica {
     pub region: String,
     pub role: String,
     pub storage_class: String,
+    pub prices: String,
+    pub maintenance_budget: String,
 }
 
 #[derive(Default, Serialize, Deserialize)]

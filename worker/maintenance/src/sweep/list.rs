@@ -6,8 +6,8 @@ use futures::TryStreamExt as _;
 use tresor_storage::Error;
 use tresor_storage::ids::PackId;
 use tresor_storage::sweep::{
-    List, MarkSet, Moved, PackStatus, PlanInput, PlannedList, StepResult, StepResultWriter, VaultListing, plan_list,
-    put_list, read_papers,
+    List, MarkSet, Moved, PackStatus, PlanInput, PlannedList, StepResult, StepResultWriter, VaultListing,
+    plan_list_within, put_list, read_papers,
 };
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
@@ -225,6 +225,6 @@ fn plan(
         Ok((0, needs)) if found.moved.contains(&needs.pack) => bytes_moved += needs.bytes(),
         _ => {}
     });
-    let planned = plan_list(&input, needs)?;
+    let planned = plan_list_within(&input, engine.port.repack_limits(), needs)?;
     Ok((planned, bytes_moved))
 }

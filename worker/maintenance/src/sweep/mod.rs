@@ -31,7 +31,7 @@ use tresor_proto::damage::Damage;
 use tresor_storage::ids::{ClusterId, ListId, PackId};
 use tresor_storage::index::ChunkIndex;
 use tresor_storage::sweep::shares::MoveShares;
-use tresor_storage::sweep::{List, may_go};
+use tresor_storage::sweep::{List, RepackLimits, may_go};
 use tresor_storage::vault::Vault;
 use tresor_storage::vault::claim::{ListedClaim, put_fence};
 use tresor_vocabulary::failure::Kind;
@@ -82,6 +82,12 @@ pub trait SweepPort: Send + Sync + 'static {
     #[doc(hidden)]
     fn has_lagging_replica(&self) -> bool {
         false
+    }
+
+    /// What the prices of the stores allow to repack.
+    #[doc(hidden)]
+    fn repack_limits(&self) -> RepackLimits {
+        RepackLimits::NONE
     }
 
     /// Simulations use smaller sizes.

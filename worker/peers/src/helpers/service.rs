@@ -177,9 +177,13 @@ async fn read(
     let making = async {
         let [disks, _] = &paces;
         let source = paced_source(source, disks.clone());
-        let opened = Box::pin(works.vaults.open_for(id.job, &lease))
-            .await
-            .map_err(|error| failed(&error))?;
+        let opened = Box::pin(
+            works
+                .vaults
+                .open_for((id.job, tresor_vocabulary::values::TrafficTask::Backup), &lease),
+        )
+        .await
+        .map_err(|error| failed(&error))?;
         let vault = &opened.vault;
         let parent = parent
             .map(|parent| wire::parent_of(parent, &vault.ids, vault.profile))

@@ -58,7 +58,12 @@ async fn copy(job: &Job, source: &LeaseVault, work: &v1::BackupCopyWork) -> Resu
 
     Box::pin(read_earlier_copies(job, &engine.vault, target.item, work)).await?;
     let meter = OnceLock::new();
-    let opening = job.vaults.open_with(job.lease.id.job, source, Vec::new(), &meter);
+    let opening = job.vaults.open_with(
+        (job.lease.id.job, super::traffic_task(&job.lease.work)),
+        source,
+        Vec::new(),
+        &meter,
+    );
     let opened = Box::pin(job.unless_stopped(opening))
         .await
         .map_err(|error| JobError::CopySource {

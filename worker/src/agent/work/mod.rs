@@ -37,11 +37,14 @@ mod verify;
 use std::collections::BTreeSet;
 
 use futures::future::BoxFuture;
+use tresor_proto::v1::batch_work::Of;
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::values::{self, TrafficTask};
 
 use super::job::Job;
 use super::job_error::JobError;
+use super::port::store::StoreTask;
 use super::port::{Outcome, Work};
 
 pub(super) use claim::{vault_error, withdraw_claim};
@@ -94,6 +97,34 @@ where
     F: Future<Output = Result<AttemptSuccess, JobError>> + Send + 'a,
 {
     Box::new(|job| Box::pin(run(job)))
+}
+
+/// The task for which a job's traffic counts.
+pub(super) fn traffic_task(work: &Work) -> TrafficTask {
+    let of_store = |is_copy| {
+        if is_copy {
+            TrafficTask::Replication
+        } else {
+            TrafficTask::Verify
+        }
+    };
+    match work {
+        Work::Backup(_) => TrafficTask::Backup,
+        Work::Restore(_) | Work::Serve(_) | Work::Files(_) | Work::Start(_) | Work::Plain(Message::Restore(_)) => {
+            TrafficTask::Restore
+        }
+        Work::Verify(_) => TrafficTask::Verify,
+        Work::Sweep(_) => TrafficTask::GarbageCollection,
+        Work::Store(work) => of_store(matches!(work.task, StoreTask::Copy { .. })),
+        Work::Plain(Message::Drill(_)) => TrafficTask::Drill,
+        Work::Plain(Message::BackupCopy(_)) => TrafficTask::BackupCopy,
+        Work::Plain(Message::Batch(batch)) => match &batch.of {
+            Some(Of::Store(work)) => of_store(work.task() == Some(values::StoreTask::Copy)),
+            Some(Of::Verify(_)) => TrafficTask::Verify,
+            Some(Of::Locks(_)) | None => TrafficTask::Other,
+        },
+        Work::Claim { .. } | Work::Plain(_) => TrafficTask::Other,
+    }
 }
 
 /// The dispatch table for all kinds of work.

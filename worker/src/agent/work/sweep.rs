@@ -7,6 +7,7 @@ use tresor_proto::damage::Damage;
 use tresor_proto::v1::report_store_request::Finding;
 use tresor_storage::ids::ListId;
 use tresor_storage::index::{ChunkIndex, MemoryIndex};
+use tresor_storage::sweep::RepackLimits;
 use tresor_storage::vault::Vault;
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_vocabulary::causes::chain;
@@ -35,6 +36,8 @@ use crate::metrics::{FileSystemSpace, room_of};
 
 /// A store is full if less than 1/`FULL` of it is free. The leader uses the same threshold.
 const FULL: u64 = 100;
+/// A store is short of space below 1/`SHORT`. The leader uses the same threshold.
+const SHORT: u64 = 10;
 /// Moves may use 1/`MOVED_OF_FREE` of the free space.
 const MOVED_OF_FREE: u64 = 4;
 
@@ -52,7 +55,7 @@ pub(super) async fn run(job: &Job, work: &SweepWork) -> Result<AttemptSuccess, J
         Err(error) if may_evict && error.kind() == Kind::Full => {}
         done => return done,
     }
-    let (engine, _) = engine(job, &vault, true).await?;
+    let (engine, _) = engine(job, &vault, true, None).await?;
     // Keep each store's newest pack, because a store without it looks rolled back.
     let newest = job.lease.vault.stores.iter().filter_map(|store| store.last).collect();
     let has_evicted = job
@@ -81,7 +84,7 @@ async fn part(job: &Job, vault: &JobVault, work: &SweepWork) -> Result<AttemptSu
         .await?;
     let work = &within(work, room);
     let asks_index = matches!(work.step, SweepStep::Alone | SweepStep::Mark | SweepStep::Move);
-    let (engine, routed) = engine(job, vault, asks_index).await?;
+    let (engine, routed) = engine(job, vault, asks_index, room).await?;
     job.enter(match work.step {
         SweepStep::Delete => Stage::Deleting,
         _ => Stage::Sweeping,
@@ -102,7 +105,12 @@ async fn part(job: &Job, vault: &JobVault, work: &SweepWork) -> Result<AttemptSu
     Ok(done(vault, swept))
 }
 
-async fn engine(job: &Job, vault: &JobVault, asks_index: bool) -> Result<(SweepEngine, Option<Routed>), JobError> {
+async fn engine(
+    job: &Job,
+    vault: &JobVault,
+    asks_index: bool,
+    room: Option<FileSystemSpace>,
+) -> Result<(SweepEngine, Option<Routed>), JobError> {
     let claim = job.claim()?;
     let routed = match asks_index {
         true => job.routed(vault, claim).await?,
@@ -124,6 +132,7 @@ async fn engine(job: &Job, vault: &JobVault, asks_index: bool) -> Result<(SweepE
         claim,
         session: job.lease.session,
         has_lagging_replica: job.integrity().is_some_and(|told| told.replica_lags),
+        repack_limits: repack_limits(job, room),
     };
     let engine = SweepEngine {
         vault: Arc::clone(&vault.vault),
@@ -175,6 +184,18 @@ fn within(work: &SweepWork, room: Option<FileSystemSpace>) -> SweepWork {
     work
 }
 
+/// Prices do not count in a directory that is short of space.
+fn repack_limits(job: &Job, room: Option<FileSystemSpace>) -> RepackLimits {
+    let is_short = room.is_some_and(|room| room.free < room.size / SHORT);
+    match job.integrity().and_then(|told| told.repack).filter(|_| !is_short) {
+        Some(limits) => RepackLimits {
+            live_share: limits.live_share,
+            bytes: limits.bytes,
+        },
+        None => RepackLimits::NONE,
+    }
+}
+
 /// The sweep's port to the coordinator, under one lease.
 struct LeasePort {
     asking: AttemptClient,
@@ -182,6 +203,7 @@ struct LeasePort {
     claim: ListedClaim,
     session: SessionId,
     has_lagging_replica: bool,
+    repack_limits: RepackLimits,
 }
 
 impl LeasePort {
@@ -202,6 +224,10 @@ pub(super) fn told(error: JobError) -> ControlError {
 
 #[async_trait]
 impl SweepPort for LeasePort {
+    fn repack_limits(&self) -> RepackLimits {
+        self.repack_limits
+    }
+
     fn has_lagging_replica(&self) -> bool {
         self.has_lagging_replica
     }

@@ -182,6 +182,14 @@ impl Services {
             .await
     }
 
+    pub(crate) async fn set_prices(&self, caller: &Caller, message: v1::SetPricesRequest) -> Answer<v1::Vault> {
+        let build = |state: &State| Ok(tresor_coordinator_view::costs::set_prices(state, &message)?);
+        self.change(caller, Kind::SetPrices, &message.idempotency_key, build)
+            .await?;
+        self.get_vault(caller, v1::GetVaultRequest { name: message.vault })
+            .await
+    }
+
     pub(crate) async fn list_vaults(
         &self,
         caller: &Caller,

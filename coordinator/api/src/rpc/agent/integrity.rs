@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tresor_coordinator_state::State;
-use tresor_coordinator_state::command::{StoreTask, Work};
+use tresor_coordinator_state::command::{StoreTask, SweepKind, Work};
 use tresor_coordinator_state::damage::{MORE_OBJECTS, OBJECTS_MAX, Reading};
 use tresor_coordinator_state::entry::{Actor, Time};
 use tresor_coordinator_state::rows::Job;
@@ -61,7 +61,15 @@ pub(super) fn of_lease(state: &State, job: &Job, started: Time) -> Option<v1::Le
             store,
             task: StoreTask::Empty,
         }) => told.reads_survivor = !state.store_integrity(vault, *store).is_read_waived && holds(Rule::Survivor),
-        Work::Sweep(_) => told.replica_lags = state.has_lagging_replica(vault),
+        Work::Sweep(_) => {
+            told.replica_lags = state.has_lagging_replica(vault);
+            let run = state.sweeps().get(&vault).and_then(|row| row.cycle.as_ref());
+            // A dry run shows what a scheduled one would do. Neither a user nor a full store waits for a price.
+            if run.is_some_and(|run| matches!(run.spec.kind, SweepKind::Daily | SweepKind::Dry) && !run.spec.is_urgent)
+            {
+                told.repack = state.repack_limits(vault);
+            }
+        }
         Work::Catalogue => told
             .retired_stores
             .extend(row.into_iter().flat_map(|row| row.retired.keys().cloned())),

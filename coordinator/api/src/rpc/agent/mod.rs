@@ -36,6 +36,7 @@ mod reports;
 mod sites;
 mod slot_map;
 mod stores;
+mod traffic;
 mod watch;
 mod work;
 
@@ -84,6 +85,7 @@ pub(crate) struct AgentService {
     /// Takes precedence over the log as the source of vault keys.
     pub(super) keys_here: Option<Arc<dyn LocalVaultKeys>>,
     watches: watch::Watches,
+    traffic: traffic::PendingTraffic,
     /// A registration holds its worker's lock until the log has it, so that two hosts are never admitted at once.
     registrations: Arc<[tokio::sync::Mutex<()>; REGISTRATION_LOCKS]>,
     stopping: CancellationToken,
@@ -114,6 +116,7 @@ impl AgentService {
             key,
             keys_here: None,
             watches: watch::Watches::default(),
+            traffic: traffic::PendingTraffic::default(),
             registrations: Arc::new(std::array::from_fn(|_| tokio::sync::Mutex::default())),
             stopping,
         }
@@ -187,6 +190,7 @@ calls! {
     complete(CompleteRequest) -> v1::CompleteResponse;
     fail(FailRequest) -> v1::FailResponse;
     report_log(ReportLogRequest) -> v1::ReportLogResponse;
+    report_traffic(ReportTrafficRequest) -> v1::ReportTrafficResponse;
     catalogue(CatalogueRequest) -> MessageStream<v1::CataloguePiece>;
     points(AgentPointsRequest) -> MessageStream<v1::AgentPoints>;
     adopt_points(AdoptPointsRequest) -> v1::AdoptPointsResponse;

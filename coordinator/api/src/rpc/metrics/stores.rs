@@ -1,10 +1,12 @@
-//! Replication lag metrics for each store of a vault. They exist even if no copy job ever ran. A vault's only store has no lag.
+//! The lag, traffic and costs of each store of a vault. Lag metrics exist even if no copy job ever ran. A vault's only store has no lag.
 
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::backlog::ReplicationLag;
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::stores::FIRST_STORE;
+use tresor_coordinator_view::costs;
 use tresor_coordinator_view::stores::store_state;
+use tresor_proto::v1;
 use tresor_vocabulary::ids::VaultId;
 
 use super::page::{Page, float, seconds};
@@ -75,6 +77,59 @@ pub(super) fn show_stores(page: &Page, state: &State, vaults: &[(&str, VaultId)]
         "1 for the state of a store of a vault: whole, copying, doubted, drained, away, lost, taken over, being deleted.",
         ["vault", "store", "state"],
         states,
+    );
+    show_costs(page, state, vaults);
+}
+
+fn show_costs(page: &Page, state: &State, vaults: &[(&str, VaultId)]) {
+    let of_vault = |(vault, id): &(_, VaultId)| {
+        Vec::from_iter(costs::of_stores(state, *id).into_iter().map(|store| (*vault, store)))
+    };
+    let stores: Vec<(&str, v1::StoreCosts)> = vaults.iter().flat_map(of_vault).collect();
+    let tasks = || {
+        stores.iter().flat_map(|(vault, store)| {
+            store
+                .tasks
+                .iter()
+                .map(move |task| ([*vault, store.url.as_str(), task.task.as_str()], task))
+        })
+    };
+    let each = |name: &str, help: &str, number: fn(&v1::TaskTraffic) -> f64| {
+        page.gauges(
+            name,
+            help,
+            ["vault", "store", "task"],
+            tasks().map(|(labels, task)| (labels, number(task))),
+        );
+    };
+    each(
+        "tresor_coordinator_store_downloaded_bytes",
+        "Bytes that a task has read from a store in the last 30 days.",
+        |task| float(task.bytes_downloaded),
+    );
+    each(
+        "tresor_coordinator_store_uploaded_bytes",
+        "Bytes that a task has written to a store in the last 30 days.",
+        |task| float(task.bytes_uploaded),
+    );
+    each(
+        "tresor_coordinator_store_requests",
+        "Requests that a task has sent to a store in the last 30 days, without deletions.",
+        |task| float(task.requests),
+    );
+    each(
+        "tresor_coordinator_store_forecast_downloaded_bytes",
+        "Bytes that a task will read from a store in the next 30 days, at its recent rate.",
+        |task| float(task.forecast_bytes_downloaded),
+    );
+    let storage = stores
+        .iter()
+        .map(|(vault, store)| ([*vault, store.url.as_str(), "storage"], store.storage_cost));
+    page.gauges(
+        "tresor_coordinator_store_forecast_cost",
+        "What a task will cost in the next 30 days, by the store's prices; 0 without them. The task `storage` is the price of keeping the data.",
+        ["vault", "store", "task"],
+        tasks().map(|(labels, task)| (labels, task.forecast_cost)).chain(storage),
     );
 }
 

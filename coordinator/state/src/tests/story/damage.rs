@@ -67,7 +67,37 @@ pub(in super::super) fn damage() -> (Vec<Entry>, Bench) {
     );
     remove_with_unwritten_hold(&mut bench, worker);
     roll_back(&mut bench, vault, worker);
+    price_and_use(&mut bench, vault);
     (bench.log.take().unwrap(), bench)
+}
+
+fn price_and_use(bench: &mut Bench, vault: VaultId) {
+    use tresor_vocabulary::costs::{BilledTraffic, Money};
+    use tresor_vocabulary::values::TrafficTask;
+
+    use crate::costs::{StorePricing, VaultTraffic};
+
+    let pricing = Some(Tagged(StorePricing {
+        prices: "storage=0.023,download=0.09".parse().unwrap(),
+        maintenance_budget: Some(Money(5)),
+    }));
+    bench.does(Command::SetPrices {
+        vault,
+        store: 0,
+        pricing,
+    });
+    let (mut traffic, url) = (VaultTraffic::default(), bench.state.store_url(vault, 0).unwrap());
+    let used = BilledTraffic {
+        downloaded: 1,
+        uploaded: 2,
+        reads: 3,
+        writes: 4,
+    };
+    traffic.add(url, TrafficTask::Verify, used);
+    bench.by(
+        Actor::Cluster,
+        Command::Observe(Observation::Traffic(vault, Tagged(traffic))),
+    );
 }
 
 fn remove_with_unwritten_hold(bench: &mut Bench, worker: WorkerId) {

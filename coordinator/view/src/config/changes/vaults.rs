@@ -9,6 +9,7 @@ use tresor_vocabulary::values::StoreRole;
 
 use super::{Planned, Planner};
 use crate::config::{export, file};
+use crate::costs;
 use crate::error::RequestError;
 use crate::{fields, resolve, stores};
 
@@ -97,9 +98,16 @@ impl Planner<'_> {
             }));
         }
         requests.extend(self.storage_class(id, &name, &entry.store, &entry.storage_class)?);
+        requests.extend(self.prices(id, &name, &entry.store, [&entry.prices, &entry.maintenance_budget])?);
         for replica in &entry.replicas {
             requests.extend(self.replica(id, &name, replica)?);
             requests.extend(self.storage_class(id, &name, &replica.store, &replica.storage_class)?);
+            requests.extend(self.prices(
+                id,
+                &name,
+                &replica.store,
+                [&replica.prices, &replica.maintenance_budget],
+            )?);
         }
         let listed = entry.replicas.len() + 1;
         if stores::messages(self.state(), id)
@@ -164,6 +172,25 @@ impl Planner<'_> {
         }
         self.apply(command)?;
         Ok(Some(Request::SetStorageClass(request)))
+    }
+
+    fn prices(&mut self, id: VaultId, vault: &str, store: &str, settings: [&String; 2]) -> Planned<Option<Request>> {
+        let [prices, maintenance_budget] =
+            settings.map(|text| if text.is_empty() { costs::OFF } else { text }.to_owned());
+        let request = v1::SetPricesRequest {
+            vault: vault.to_owned(),
+            store: fields::store_url("store", store)?,
+            prices,
+            maintenance_budget,
+            ..Default::default()
+        };
+        let command = costs::set_prices(self.state(), &request)?;
+        let present = self.state().pricing(id, &request.store);
+        if matches!(&command, Command::SetPrices { pricing, .. } if pricing.as_deref() == present.as_ref()) {
+            return Ok(None);
+        }
+        self.apply(command)?;
+        Ok(Some(Request::SetPrices(request)))
     }
 
     fn replica(&mut self, id: VaultId, vault: &str, entry: &file::Replica) -> Planned<Option<Request>> {
