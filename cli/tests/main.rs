@@ -8,6 +8,7 @@ mod bad_media;
 mod buckets;
 mod clocks;
 mod cluster;
+mod costs;
 mod doctor;
 mod exit_codes;
 mod fixtures;

@@ -32,6 +32,9 @@ use tresor_worker::restore::{self, MERGE_GAP_LOCAL, RestoreOutcome, RestoreReque
 use crate::control::MemoryControl;
 use crate::disk::{Disk, MemorySink};
 
+/// 2026-01-01, as a Unix time.
+const FIRST_BACKUP: i64 = 1_767_225_600;
+
 /// A vault in memory with everything that works on it.
 pub struct Stage {
     /// The objects, behind every wrapper.
@@ -139,6 +142,11 @@ impl Stage {
         }
     }
 
+    /// Makes the next backup a day later than the last. Otherwise it is a minute later.
+    pub fn pass_night(&self) {
+        self.minute.fetch_add(24 * 60 - 1, Ordering::Relaxed);
+    }
+
     /// The vault's id.
     pub fn id(&self) -> VaultId {
         self.vault.id
@@ -235,7 +243,9 @@ impl Stage {
             item_name: String::from("machine"),
             disks,
             parent: parent.cloned(),
-            time: format!("2026-01-01T{:02}:{:02}:00Z", minute / 60, minute % 60),
+            time: jiff::Timestamp::from_second(FIRST_BACKUP + 60 * minute as i64)
+                .unwrap()
+                .to_string(),
             keep_until: None,
             consistency: Consistency::Crash,
             consistency_reason: String::new(),

@@ -4,6 +4,7 @@
 mod in_process;
 mod processes;
 
+mod ageing;
 mod alerts;
 mod cached_disks;
 mod cluster;

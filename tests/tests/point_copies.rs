@@ -23,6 +23,7 @@ struct Copied {
     manifest: Manifest,
     /// From the store of the source.
     bytes_read: u64,
+    requests: u64,
 }
 
 async fn copy(source: &Stage, origin: &Manifest, target: &Stage, parent: Option<Manifest>) -> Copied {
@@ -48,6 +49,7 @@ async fn copy(source: &Stage, origin: &Manifest, target: &Stage, parent: Option<
         request,
         manifest: made.manifest,
         bytes_read: counters.snapshot().bytes_got,
+        requests: counters.snapshot().requests(),
     }
 }
 
@@ -172,4 +174,29 @@ async fn a_parent_without_leaf_ids_costs_a_full_read_and_a_verify_finds_a_damage
     point_copy::verify(&copied.request, &target.reader(), &copied.manifest, false)
         .await
         .unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_copy_fetches_each_frame_once_and_with_few_requests() {
+    let (source, mut random) = (Stage::of_format(2).await, Random::seeded(1));
+    let (mut disk, mut point) = (noise(&mut random, 4), None);
+    for _ in 0..6 {
+        disk.write_pages(&mut random, 100);
+        point = Some(
+            source
+                .back_up(&[("vda", &disk)], point.as_ref())
+                .await
+                .unwrap()
+                .manifest,
+        );
+    }
+    let (point, target) = (point.unwrap(), Stage::new().await);
+    let copied = copy(&source, &point, &target, None).await;
+    let needed = frame_bytes(&source, &point, &(0..4).collect()).await;
+    assert!(copied.bytes_read < needed as u64 * 11 / 10);
+    // The data alone have over 40 frames.
+    assert!(copied.requests < 25, "{}", copied.requests);
+    target
+        .expect_restores(&copied.manifest, &[("vda", &disk.bytes)], "the copy")
+        .await;
 }

@@ -53,6 +53,25 @@ fn an_explicit_interval_turns_the_scrub_of_packs_off() {
 }
 
 #[test]
+fn the_scrub_reads_the_recipes_that_garbage_collection_takes_from_its_cache() {
+    let site = home(&["a"]);
+    back_up(&site, 1);
+    site.json(&["vault", "store", "set", "main", "0", "--read-every", "0d"]);
+    let pack = first_in(&site, "a/packs");
+    let mut bytes = std::fs::read(&pack).unwrap();
+    // The ninth byte of a frame's header is its kind, and 2 means a recipe.
+    let is_recipe = |header: &[u8]| header.starts_with(b"TFRM") && header[8] == 2;
+    let frame = bytes.windows(9).position(is_recipe).unwrap();
+    bytes[frame + 40] ^= 1;
+    std::fs::write(&pack, bytes).unwrap();
+    site.json(&["vault", "sweep", "main", "--dry-run"]);
+    for day in [10, 20, 30] {
+        work_on(&site, day);
+    }
+    site.says(&CHECK, 3, &["1 recovery point is damaged"]);
+}
+
+#[test]
 fn a_replica_is_read_and_repaired_within_its_interval() {
     let site = home(&["a", "b"]);
     back_up(&site, 1);

@@ -226,11 +226,11 @@ mod tests {
     use tresor_vocabulary::ids::{SessionId, VaultId};
 
     use super::*;
-    use crate::backend::Memory;
+    use crate::backend::{Counters, Memory, Metered};
     use crate::chunk::Profile;
-    use crate::ids::{ClusterId, PartId, Writer};
+    use crate::ids::{ClusterId, ListId, PartId, Writer};
     use crate::keys::Keyring;
-    use crate::sweep::put_moved;
+    use crate::sweep::{List, PackStatus, put_list, put_moved};
 
     const WRITER: Writer = Writer::new(ClusterId(7), SessionId(50), PartId(1));
 
@@ -292,6 +292,44 @@ mod tests {
         assert_eq!(moves.resolve_missed(at(9, 0).pack, &[at(9, 0)]).await.unwrap(), None);
         store.delete(&names::moved(at(0, 0).pack)).await.unwrap();
         assert_eq!(moves.next(at(0, 1)).await.unwrap(), Some(at(1, 0)), "it is kept");
+    }
+
+    #[tokio::test]
+    async fn the_pack_list_tells_which_redirects_to_read_and_nobody_lists_them() {
+        let (store, plain) = vault(&[(at(0, 1), at(1, 0)), (at(9, 1), at(1, 1))]).await;
+        let mut list = List::new(ListId {
+            cluster: WRITER.cluster,
+            begin: 60,
+            session: SessionId(61),
+        });
+        list.add(at(1, 0).pack, PackStatus::Good);
+        put_list(&plain, &list).await.unwrap();
+        let counters = Arc::new(Counters::default());
+        let metered = Arc::new(plain.in_store(Arc::new(Metered::new(store.clone(), Arc::clone(&counters)))));
+        let asked = [at(0, 1), at(1, 7), at(5, 0), at(5, 1)];
+        let expected = [at(1, 0), at(1, 7), at(5, 0), at(5, 1)];
+        assert_eq!(
+            RelocationResolver::by_pack_list(metered)
+                .resolve_all(&asked)
+                .await
+                .unwrap(),
+            expected
+        );
+        let traffic = counters.snapshot();
+        assert_eq!(
+            (traffic.lists, traffic.gets),
+            (1, 3),
+            "the pack list, a redirect, and one question for pack 5"
+        );
+
+        store.replace(&names::list(list.id), "rubbish");
+        assert_eq!(
+            RelocationResolver::by_pack_list(plain)
+                .resolve_all(&asked)
+                .await
+                .unwrap(),
+            expected
+        );
     }
 
     #[tokio::test]

@@ -87,3 +87,122 @@ impl Vault {
         }
     }
 }
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Mutex;
+
+    use tresor_vocabulary::ids::SessionId;
+
+    use super::*;
+    use crate::backend::{Backend as _, Counters, Metered};
+    use crate::ids::{Location, PartId, Writer};
+    use crate::sweep::test_vault::{CLUSTER, TestVault};
+    use crate::sweep::{Moved, put_moved, read_moved};
+    use crate::vault::VaultReader;
+
+    #[derive(Default)]
+    struct Entries(Mutex<BTreeMap<MetadataKey, Bytes>>);
+
+    #[async_trait]
+    impl MetadataCache for Entries {
+        async fn get(&self, key: MetadataKey) -> Option<Bytes> {
+            self.0.lock().unwrap().get(&key).cloned()
+        }
+
+        async fn put(&self, key: MetadataKey, bytes: Bytes) {
+            self.0.lock().unwrap().insert(key, bytes);
+        }
+    }
+
+    struct Worker {
+        stage: TestVault,
+        entries: Arc<Entries>,
+        counters: Arc<Counters>,
+        vault: Arc<Vault>,
+        leaf: Location,
+    }
+
+    impl Worker {
+        async fn new() -> Self {
+            let (stage, entries, counters) = (TestVault::new(), Arc::new(Entries::default()), Arc::default());
+            let point = stage.back_up(1, &[1, 2], None).await;
+            let leaf = stage.tree(&point).child(0, 0).await.unwrap().unwrap().hint;
+            let vault = stage
+                .vault
+                .in_store(Arc::new(Metered::new(stage.store.clone(), Arc::clone(&counters))));
+            let vault = Arc::new(vault.with_cache(Arc::clone(&entries) as _));
+            Self {
+                stage,
+                entries,
+                counters,
+                vault,
+                leaf,
+            }
+        }
+
+        /// The bytes that reading the leaf takes from the store.
+        async fn read(&self, vault: Arc<Vault>) -> crate::Result<u64> {
+            let before = self.counters.snapshot().bytes_got;
+            VaultReader::new(vault, None)
+                .frame(FrameKind::Recipe, self.leaf)
+                .await?;
+            Ok(self.counters.snapshot().bytes_got - before)
+        }
+
+        async fn read_cached(&self) -> crate::Result<u64> {
+            self.read(Vault::through_cache(&self.vault)).await
+        }
+    }
+
+    #[tokio::test]
+    async fn a_hit_reads_only_the_header_and_a_damaged_entry_is_replaced() {
+        let worker = Worker::new().await;
+        worker.read_cached().await.unwrap();
+        assert_eq!(worker.read_cached().await.unwrap(), OBJECT_HEADER as u64);
+        for entry in worker.entries.0.lock().unwrap().values_mut() {
+            entry.truncate(entry.len() - 1);
+        }
+        assert!(worker.read_cached().await.unwrap() > u64::from(worker.leaf.frame_length));
+        assert_eq!(worker.read_cached().await.unwrap(), OBJECT_HEADER as u64);
+    }
+
+    #[tokio::test]
+    async fn the_cache_hides_neither_a_lost_pack_nor_damage_from_a_plain_reader() {
+        let worker = Worker::new().await;
+        worker.read_cached().await.unwrap();
+        let (store, name) = (&worker.stage.store, names::pack(worker.leaf.pack));
+        let mut pack = store.objects()[&name].to_vec();
+        pack[worker.leaf.frame_offset as usize + 30] ^= 1;
+        store.replace(&name, pack);
+        assert!(worker.read(Arc::clone(&worker.vault)).await.unwrap_err().is_lost());
+        store.delete(&name).await.unwrap();
+        assert!(worker.read_cached().await.unwrap_err().is_missing());
+    }
+
+    #[tokio::test]
+    async fn a_redirect_that_was_written_anew_is_read_anew() {
+        let worker = Worker::new().await;
+        let (cached, old) = (Vault::through_cache(&worker.vault), worker.leaf);
+        for seq in [7, 8] {
+            let mut moved = Moved::new(old.pack);
+            moved.insert(
+                old,
+                Location {
+                    pack: PackId { seq, ..old.pack },
+                    ..old
+                },
+            );
+            put_moved(&cached, Writer::new(CLUSTER, SessionId(9), PartId(1)), &moved)
+                .await
+                .unwrap();
+            for _ in 0..2 {
+                assert_eq!(read_moved(&cached, old.pack).await.unwrap(), moved);
+            }
+            worker.stage.store.delete(&names::moved(old.pack)).await.unwrap();
+            assert!(read_moved(&cached, old.pack).await.unwrap_err().is_missing());
+        }
+    }
+}

@@ -94,10 +94,10 @@ mod tests {
 
     use super::*;
     use crate::backend::{Copies, Member, Memory};
-    use crate::ids::{PartId, Writer};
+    use crate::ids::{ListId, PartId, Writer};
     use crate::index::ChunkIndex;
     use crate::sweep::test_vault::{CLUSTER, TestVault};
-    use crate::sweep::{Moved, put_moved};
+    use crate::sweep::{List, Moved, put_list, put_moved};
 
     #[tokio::test]
     async fn a_parents_node_is_the_one_to_which_the_parent_leads() {
@@ -134,6 +134,12 @@ mod tests {
             let writer = Writer::new(CLUSTER, SessionId(9), PartId(1));
             let vault = stage.vault.in_store(Arc::new(store.clone()));
             put_moved(&vault, writer, &moved).await.unwrap();
+            let id = ListId {
+                cluster: CLUSTER,
+                begin: 8,
+                session: writer.session,
+            };
+            put_list(&vault, &List::new(id)).await.unwrap();
             members.push(Member {
                 number,
                 backend: Arc::new(store),

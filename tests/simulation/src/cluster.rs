@@ -32,6 +32,9 @@ const RETRY_TIME: Duration = Duration::from_secs(20);
 /// The same while a coordinator says that it is still checking.
 const CHECK_TIME: Duration = Duration::from_secs(300);
 
+/// The second worker's metadata cache holds eight entries, so it is mostly full.
+const SMALL_CACHE_BYTES: u64 = 32 << 10;
+
 pub(crate) struct Cluster {
     pub(crate) coordinators: &'static [&'static str],
     /// Each host has a directory in it.
@@ -234,6 +237,22 @@ fn start_coordinator(world: &mut World, cluster: &Path, name: &str) {
     world.spawn(name, Box::pin(serving));
 }
 
+/// The metadata cache has no fsync, so a crash may cut its entries short. This does so for every second length.
+fn tear_cache(path: &Path) {
+    for entry in std::fs::read_dir(path).into_iter().flatten() {
+        let path = entry.unwrap().path();
+        let metadata = path.metadata().unwrap();
+        if metadata.is_dir() {
+            tear_cache(&path);
+        } else if metadata.len() % 2 == 0 {
+            let file = std::fs::File::options().write(true).open(path).unwrap();
+            file.set_len(metadata.len() / 2).unwrap();
+            // The kernel's clock is not simulated.
+            file.set_modified(metadata.modified().unwrap()).unwrap();
+        }
+    }
+}
+
 fn start_worker(world: &mut World, cluster: &Path, name: &'static str) {
     let (folder, stores) = (cluster.join(name), Arc::new(world.stores.clone()));
     let working = async move {
@@ -252,8 +271,10 @@ fn start_worker(world: &mut World, cluster: &Path, name: &'static str) {
                     host: name.into(),
                 }),
             }),
+            metadata_cache_bytes: if name == WORKERS[0] { 1 << 20 } else { SMALL_CACHE_BYTES },
             ..AgentConfig::new(&folder)
         };
+        tear_cache(&folder.join("metadata.cache"));
         let client = membership.client(&folder, Vec::new()).unwrap();
         tokio::select! {
             () = membership.keep_renewed(&folder, CancellationToken::new()) => {}

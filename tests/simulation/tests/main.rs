@@ -153,7 +153,7 @@ mod real_system {
     fn a_removed_point_stays_the_witness_of_a_rollback() {
         Build::Debug.assert_needs(
             "Witness",
-            "20252 --no-ending --steps 33,35,36,37,39,40",
+            "20252 --no-ending --steps 33,34,35,36,37,39,40",
             "NewPointRestores",
         );
     }

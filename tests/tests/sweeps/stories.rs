@@ -56,6 +56,25 @@ fn what_nobody_needs_goes_and_the_rest_is_moved_together() {
 }
 
 #[test]
+fn a_run_that_moves_data_marks_anew_to_know_their_order() {
+    run(Box::pin(async {
+        let cluster = Cluster::new().await;
+        let vault = cluster.ground.stage.id();
+        let keeps_marks = || {
+            cluster
+                .log
+                .read(|state| state.sweeps().get(&vault).unwrap().marks.is_some())
+        };
+        cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
+        make_small_packs(&cluster).await;
+        cluster.frees_space(STILL).await;
+        assert!(keeps_marks());
+        cluster.frees_space(MOVING).await;
+        assert!(!keeps_marks());
+    }));
+}
+
+#[test]
 fn a_point_forgotten_during_a_run_keeps_its_manifest_only_with_its_data() {
     for is_marked in [false, true] {
         run(Box::pin(async {
@@ -159,8 +178,8 @@ fn a_restore_asks_for_no_pack_that_went() {
         cluster.ground.restores(&reader, item, point).await.unwrap();
         let asked = counters.snapshot();
         assert_eq!(asked.errors.missing, 0);
-        // The manifest comes first. The pack has a header, a recipe and data. One object says where they are now.
-        assert_eq!((asked.lists, asked.gets), (1, 5), "{asked:?}");
+        // The manifest comes first. The pack has a header, a recipe and data. The pack list says that it is gone, and one object where they are now.
+        assert_eq!((asked.lists, asked.gets), (1, 6), "{asked:?}");
     }));
 }
 

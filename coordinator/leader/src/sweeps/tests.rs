@@ -536,6 +536,47 @@ fn one_worker_does_all_and_several_share_it() {
 }
 
 #[test]
+fn each_share_is_marked_by_the_same_worker_every_day_unless_that_keeps_it_waiting() {
+    let mut lead = Lead::new();
+    let workers = [lead.story.worker, lead.story.adds_worker("w2")];
+    lead.hear(workers[1], true);
+    let offers = |lead: &Lead| {
+        let (state, plans) = (&lead.story.state, crate::plans::Plans::default());
+        workers
+            .map(|worker| crate::placement::choose(state, &lead.presence, &plans, worker, lead.story.now, lead.now_ms))
+    };
+    let mut days = Vec::new();
+    for _ in 0..2 {
+        lead.gives_up();
+        while !matches!(lead.parts()[..], [(_, _, SweepPart::Mark { .. }), ..]) {
+            lead.works();
+            lead.look();
+        }
+        let mut holders = Vec::new();
+        for (job, _, part) in lead.parts() {
+            let offers = offers(&lead);
+            assert_ne!(offers[0], offers[1]);
+            holders.push(offers.iter().position(|offer| *offer == Some(job)).unwrap());
+            lead.story.ends_well(job, lead.story.worker, lead.swept(part));
+        }
+        days.push(holders);
+        lead.whole_cycle();
+    }
+    assert!(
+        days[0] == days[1] && days[0].contains(&0) && days[0].contains(&1),
+        "{days:?}"
+    );
+
+    lead.gives_up();
+    while !matches!(lead.parts()[..], [(_, _, SweepPart::Mark { .. }), ..]) {
+        lead.works();
+        lead.look();
+    }
+    lead.pass(120_000);
+    assert_eq!(offers(&lead), [Some(lead.parts()[0].0); 2]);
+}
+
+#[test]
 fn a_small_vault_uses_four_workers_however_many_there_are() {
     let mut lead = Lead::new();
     for number in 2..10 {

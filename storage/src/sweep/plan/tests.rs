@@ -31,7 +31,19 @@ fn needs(pack: PackId, length: u32, thousandths: u32) -> PackNeeds {
         frame_length: length,
         place: 0,
     };
-    needs.add(at, false, 192 * thousandths / 1000).unwrap();
+    // The live grains end the frame, so they show its length.
+    let grains = length / crate::bounds::GRAIN;
+    let live = grains * thousandths / 1000;
+    needs
+        .add(
+            Location {
+                place: grains - live,
+                ..at
+            },
+            false,
+            live,
+        )
+        .unwrap();
     needs
 }
 
@@ -46,6 +58,7 @@ struct Case {
     moves_max: u64,
     young: BTreeSet<PackId>,
     damaged: BTreeSet<PackId>,
+    limits: RepackLimits,
 }
 
 impl Case {
@@ -60,6 +73,7 @@ impl Case {
             moves_max: u64::MAX,
             young: BTreeSet::new(),
             damaged: BTreeSet::new(),
+            limits: RepackLimits::NONE,
         }
     }
 
@@ -86,7 +100,7 @@ impl Case {
             young: &|pack| self.young.contains(&pack),
             damaged: &|pack| self.damaged.contains(&pack),
         };
-        plan_list(&input, self.needs.into_iter().map(Ok))
+        plan_list_within(&input, self.limits, self.needs.into_iter().map(Ok))
     }
 
     /// The numbers of packs that are struck by this list.
@@ -106,6 +120,47 @@ fn full(count: u32) -> impl Iterator<Item = (PackId, u32)> {
 fn a_pack_is_struck_if_much_of_it_is_not_needed() {
     let case = Case::new(full(5)).need(1, 1000).need(2, 720).need(3, 690);
     assert_eq!(case.struck(), [0, 3, 4]);
+}
+
+#[test]
+fn prices_and_a_budget_hold_back_only_what_merely_saves_space() {
+    let struck = |live_share, bytes| {
+        let mut case = Case::new(full(6))
+            .need(1, 100)
+            .need(2, 300)
+            .need(3, 600)
+            .need(4, 900)
+            .need(5, 900);
+        case.damaged.insert(pack(50, 4));
+        case.needs.push((7, needs(pack(50, 5), 32 * MIB, 1000)));
+        Case {
+            limits: RepackLimits { live_share, bytes },
+            ..case
+        }
+        .struck()
+    };
+    assert_eq!(struck(1000, u64::MAX), [0, 1, 2, 3, 4, 5]);
+    assert_eq!(struck(338, u64::MAX), [0, 1, 2, 4, 5]);
+    assert_eq!(struck(338, 64 * u64::from(MIB)), [0, 1, 4, 5]);
+    assert_eq!(struck(0, 0), [0, 4, 5], "garbage, damage and forgotten data still go");
+}
+
+#[test]
+fn where_downloads_are_costly_only_tiny_packs_are_merged() {
+    let struck = |length| {
+        let case = Case::new((0..4).map(|seq| (pack(50, seq), length)));
+        let limits = RepackLimits {
+            live_share: 338,
+            ..RepackLimits::NONE
+        };
+        Case {
+            limits,
+            ..(0..4).fold(case, |case, seq| case.need(seq, 1000))
+        }
+        .struck()
+        .len()
+    };
+    assert_eq!([struck(MIB / 2), struck(4 * MIB)], [4, 0]);
 }
 
 #[test]

@@ -502,6 +502,26 @@ mod tests {
     }
 
     #[test]
+    fn scattered_duplicates_replace_no_chunk() {
+        let duplicates = |frame_length: u32, places: &[u32]| {
+            let piece = |at| Piece {
+                at,
+                id: ChunkId([0; 32]),
+                is_recipe: false,
+                length: 32 << 10,
+            };
+            let places = places.iter().map(|place| at(frame_length, *place));
+            fill_their_frame(&Vec::from_iter(places.map(|at| (piece(at), at))))
+        };
+        assert!(duplicates(100_000, &[0, 8, 24]));
+        assert!(!duplicates(700_000, &[0, 8, 24]), "the frame has much else");
+        assert!(
+            !duplicates(50_000, &[0, 80, 160]),
+            "it compresses well, and has much else"
+        );
+    }
+
+    #[test]
     fn as_much_is_read_ahead_as_fits_and_one_piece_at_least() {
         let piece = |length| Piece {
             at: at(500, 0),
