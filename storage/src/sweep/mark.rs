@@ -13,6 +13,7 @@ use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::RelocationResolver;
+use super::forgotten::ForgottenChunks;
 use super::marked::{MarkSet, NEEDED};
 use crate::backend::uncached;
 use crate::bounds::{CHUNK_GRAINS_MAX, GRAIN, INDEX_BATCH};
@@ -51,6 +52,8 @@ pub struct Marker {
     options: MarkOptions,
     reader: VaultReader,
     marked: MarkSet,
+    /// Those whose other copies are not marked yet.
+    forgotten: ForgottenChunks,
     /// A walk began and did not finish, so the marks are incomplete.
     is_torn: bool,
     /// The frame that was last read for a copy. Consecutive chunks mostly share it.
@@ -103,6 +106,7 @@ impl Marker {
             reader: VaultReader::new(vault, None),
             marked: MarkSet::new(&options.spill, options.memory),
             options,
+            forgotten: ForgottenChunks::default(),
             is_torn: false,
             intact_frame: None,
         }
@@ -134,6 +138,12 @@ impl Marker {
             _ => self.is_torn = was_torn,
         }
         Ok(())
+    }
+
+    /// Marks the copies of forgotten chunks to which no hint leads. Call it after the last forgotten point.
+    #[doc(hidden)]
+    pub async fn copies_of_forgotten(&mut self) -> Result<()> {
+        self.forgotten.mark_copies(self.reader.vault(), &mut self.marked).await
     }
 
     /// Returns the marks.
@@ -177,6 +187,9 @@ impl Marker {
             }
             let below = self.pieces(&walk, pieces).await?;
             waiting.push(below.into());
+            if self.forgotten.is_full() {
+                self.copies_of_forgotten().await?;
+            }
             self.marked.make_room().await?;
         }
         Ok(())
@@ -278,6 +291,9 @@ impl Marker {
             let is_new = self.mark(layer, at, false, chunk.grains).doing(|| chunk.name())?;
             if is_new && layer == NEEDED && (self.options.damaged)(&at) {
                 damaged.push((chunk, (chunk.id, at)));
+            }
+            if is_new && layer != NEEDED && !self.marked.has_chunk(NEEDED, at) {
+                self.forgotten.add(layer, chunk.id);
             }
         }
         let lost: Vec<(ChunkId, Location)> = damaged.iter().map(|(_, lost)| *lost).collect();

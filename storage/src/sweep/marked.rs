@@ -168,6 +168,11 @@ impl MarkSet {
         self.recipes.has(layer, at)
     }
 
+    /// Whether a chunk is marked. Spilled marks are not consulted.
+    pub(super) fn has_chunk(&self, layer: u64, at: Location) -> bool {
+        self.chunks.has(layer, at)
+    }
+
     /// Appends a piece to the move order.
     pub(super) fn add_to_order(&mut self, at: Location) {
         self.order.push(at);

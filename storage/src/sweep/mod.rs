@@ -8,6 +8,7 @@
 //! the jobs of a run exchange, since they may run on several workers.
 
 mod absences;
+mod forgotten;
 mod list;
 mod mark;
 mod marked;

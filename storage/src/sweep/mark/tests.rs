@@ -293,3 +293,26 @@ async fn of_damaged_pieces_the_other_copy_is_marked_too() {
     let mut marker = stage.marker(options());
     marker.item(std::slice::from_ref(&first)).await.unwrap_err();
 }
+
+#[tokio::test]
+async fn a_forgotten_chunk_is_marked_in_a_copy_that_no_point_names() {
+    let mut stage = TestVault::new();
+    let expired = stage.back_up(1, &[1, 2], None).await;
+    let live = stage.back_up(2, &[1, 3], Some(&expired)).await;
+    // As if a backup stored its segments again.
+    stage.index = Arc::new(crate::index::MemoryIndex::new());
+    let forgotten = stage.back_up(3, &[2, 4], None).await;
+
+    let mut marker = stage.marker(stage.options());
+    marker.item(&[live]).await.unwrap();
+    marker.forgotten(9, &forgotten).await.unwrap();
+    marker.copies_of_forgotten().await.unwrap();
+    let marks = needs(&marker.finish());
+    let is_forgotten = async |segment| {
+        let leaf = stage.tree(&expired).leaf(segment).await.unwrap().unwrap();
+        let at = leaf.chunks().next().unwrap().hint;
+        let mut of_forgotten = marks.iter().filter(|(layer, _)| *layer == 9);
+        of_forgotten.any(|(_, needs)| needs.pack == at.pack && needs.has(at))
+    };
+    assert_eq!((is_forgotten(0).await, is_forgotten(1).await), (false, true));
+}

@@ -153,6 +153,7 @@ async fn walk(
     for (entry, point) in &forgotten {
         marker.forgotten(*entry, point).await?;
     }
+    marker.copies_of_forgotten().await?;
     let marked = marker.finish();
     // ◆ Unmarked data are deleted. The marks list their points, so that a point lost on the way is detected.
     assert_eq!(marked.points().len(), walked, "marks lack points that were walked");
