@@ -344,9 +344,6 @@ pub struct State {
     clock: LogCounters,
 }
 
-/// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
-const TABLES: u8 = 78;
-
 /// Appends all tables with their numbers to the arguments of a macro.
 macro_rules! with_tables {
     ($with:ident, $($first:tt)*) => {
@@ -369,6 +366,17 @@ macro_rules! with_tables {
             (80, prices) (81, traffic))
     };
 }
+
+macro_rules! table_numbers {
+    ($(($number:literal, $field:ident))*) => { [$($number),*] };
+}
+
+/// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
+/// ◆ It follows from the list, because a cluster backup has only the tables below it.
+const TABLES: u8 = {
+    let numbers: &[u8] = &with_tables!(table_numbers,);
+    numbers[numbers.len() - 1] + 1
+};
 
 /// Runs `$body` for every table of a state (`[&]` or `[&mut]`) with its number. A number is never given to another table.
 macro_rules! each_table {

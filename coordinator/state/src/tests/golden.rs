@@ -12,6 +12,7 @@ use super::story::{
     sweeps, visits,
 };
 use super::*;
+use crate::{TABLES, archive};
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -19,7 +20,6 @@ use tresor_vocabulary::ids::hex;
 
 const WHAT_TO_DO: &str =
     "bytes in existing logs and rows would mean something else: this change needs a new form, see tests/golden.rs";
-const TABLES: u8 = 78;
 
 fn path(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -120,6 +120,15 @@ fn rows_of_every_table_are_encoded_as_they_were() {
         compare(&now, &fixture(&format!("rows-{form}.txt"), &now));
     }
     assert_eq!(tables, (0..TABLES).collect());
+}
+
+#[test]
+fn a_cluster_backup_has_the_rows_of_every_table() {
+    for (form, (_, bench)) in parts() {
+        let written = Vec::from_iter(archive::Archive::new(&bench.state, 1)).concat();
+        let (_, rows) = archive::read(&written).unwrap();
+        assert_eq!(rows.len(), bench.state.all_rows().len(), "form {form}");
+    }
 }
 
 /// What an entry does, what it writes into the audit trail and into jobs, is part of what it means: members of two versions have to agree.

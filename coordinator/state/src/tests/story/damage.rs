@@ -1,5 +1,7 @@
 //! Damage tables, scrubs, missing points, former protections and protocol levels, which came in log version 17.
 
+use tresor_vocabulary::disk_record::DiskRecord;
+
 use super::*;
 use crate::access::AccessChange;
 use crate::accounting::{MissingPoint, Unaccounted};
@@ -68,6 +70,7 @@ pub(in super::super) fn damage() -> (Vec<Entry>, Bench) {
     remove_with_unwritten_hold(&mut bench, worker);
     roll_back(&mut bench, vault, worker);
     price_and_use(&mut bench, vault);
+    super::sites::observe_start_plan(&mut bench);
     (bench.log.take().unwrap(), bench)
 }
 
@@ -131,14 +134,26 @@ fn roll_back(bench: &mut Bench, vault: VaultId, worker: WorkerId) {
         })
     };
     let spec = item_spec("rolled-back", vault);
-    bench.does(Command::Protect { item, spec, also: true });
+    bench.does(Command::ProtectMachine {
+        item,
+        spec: ItemSpec {
+            disks: Vec::new(),
+            ..spec
+        },
+        machine: MachineSpec::new(VmLocator::Libvirt(MachineId([119; 16]))),
+        also: true,
+    });
     let job = bench.queue(JobSpec {
         vault,
         ..backup_of(item)
     });
     let leased = bench.lease(job, worker);
     let outcome = made(&bench.state, point);
-    let disks = Extension::Disks(DiskRecords(vec![(item, Tagged::default())]));
+    let record = DiskRecord {
+        patterns: vec![String::from("vdb")],
+        ..DiskRecord::default()
+    };
+    let disks = Extension::Disks(DiskRecords(vec![(item, Tagged(record))]));
     bench.by(
         Actor::Worker(worker),
         Bench::completion(leased, outcome).extended(Some(disks)),

@@ -56,6 +56,17 @@ pub(super) fn observe_plan(bench: &mut Bench) {
     change(bench, PERSON, SiteChange::ForgetStandby);
 }
 
+/// Log version 17 brought this observation.
+pub(super) fn observe_start_plan(bench: &mut Bench) {
+    let item = *site(bench).record.members.keys().next().unwrap();
+    let plan = crate::start_plans::StartPlan {
+        host: HOST.to_owned(),
+        ..Default::default()
+    };
+    let plans = vec![(item, crate::tagged::Tagged(plan))];
+    bench.by(Actor::Cluster, Command::Observe(Observation::StartPlans(SHOP, plans)));
+}
+
 /// Reports an event of the run's current step.
 fn report(bench: &mut Bench, event: StepEvent) {
     let (run, step) = site(bench).active_run().map(|run| (run.id, run.at)).unwrap();
