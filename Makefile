@@ -12,7 +12,7 @@ export ROCKSDB_LIB_DIR := $(shell scripts/rocksdb.sh --where)
 export ROCKSDB_STATIC := 1
 # Tests are compiled by clippy, so that the lints need no second build. It optimises less, so no other target uses it.
 env test test-long soak: export RUSTC_WORKSPACE_WRAPPER := clippy-driver
-OPTIMISED := build install deb dist demo demo-cluster demo-failover bench bench-full bench-month bench-far bench-space bench-fleet bench-failover
+OPTIMISED := build install deb dist demo demo-cluster demo-failover bench bench-full bench-month bench-year bench-far bench-space bench-fleet bench-failover
 $(OPTIMISED): export RUSTC_WORKSPACE_WRAPPER :=
 # The commit that `tresor --version` shows. Only the program's main file is compiled again when it changes.
 $(OPTIMISED) test-long: export TRESOR_COMMIT ?= $(shell git describe --always --abbrev=8 --exclude='*' --dirty 2>/dev/null)
@@ -27,7 +27,7 @@ PREFIX ?= /usr/local
 PROGRAM := $(CARGO_TARGET_DIR)/release/tresor
 DEMO_PROGRAM := $(CARGO_TARGET_DIR)/demo/debug/tresor
 
-.PHONY: this-clone help env build install deb dist files-image demo demo-cluster demo-failover test test-long suites soak simulate fuzz fmt bench bench-full bench-month bench-far bench-space bench-fleet bench-failover disks clean-disks
+.PHONY: this-clone help env build install deb dist files-image demo demo-cluster demo-failover test test-long suites soak simulate fuzz fmt bench bench-full bench-month bench-year bench-far bench-space bench-fleet bench-failover disks clean-disks
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -35,6 +35,7 @@ help: ## show this list
 	@echo "  make test-long takes SUITES=name,name, FORCE=1 (repeat what has passed) and ONLY=pattern (a regular expression for tests and checks)."
 	@echo "  make soak takes MINUTES=30 and ONLY=pattern. With SEED=number it replays a failure."
 	@echo "  make fuzz takes FUZZ_SECONDS=60 (for each target), ONLY=pattern and JOBS=number."
+	@echo "  make bench-year takes NIGHTS=365 and ONLY=pattern, such as 'pgbench: format 2'."
 	@echo "  make bench-fleet takes ONLY=backups or ONLY=maintenance."
 	@echo "  make bench takes TOOLS=tresor,restic,borg ROUNDS=2 DISKS=folder. make bench-far takes DISK=path (a raw image)."
 
@@ -126,6 +127,13 @@ bench-month: ## measure what a month of pgbench days stores in each vault format
 	@scripts/install-deps.sh build bench
 	cargo build --release --locked -p tresor -p tresor-benches --bins
 	@/usr/bin/python3 benches/month.py $(PROGRAM) "$$(scripts/disks.sh --full)/day1/db.raw" $(CACHE) 3300
+
+bench-year: ## age three disks for a year, beside the last release and restic (needs root, and three hours)
+	@scripts/install-deps.sh build bench postgresql
+	@scripts/previous.sh 79ba9e7f
+	@scripts/build-demo.sh
+	@unshare --mount --pid --fork --kill-child --mount-proc /usr/bin/python3 -B benches/year/year.py \
+		$(DEMO_PROGRAM) $(CARGO_TARGET_DIR)/released/79ba9e7f/tresor "$(CACHE)/bench" --nights="$${NIGHTS:-365}" --only="$$ONLY"
 
 bench-far: ## measure backups and restores with a store that is far away, and over a slow line (five minutes)
 	@scripts/install-deps.sh build bench

@@ -294,6 +294,10 @@ current_virtnbdbackup() {
     fi
 }
 
+group_postgresql() {
+    compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || package postgresql
+}
+
 group_bench() {
     disk_makers
     command_from curl

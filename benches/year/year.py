@@ -1,0 +1,151 @@
+"""Ages three disks and a family of clones for a year, and counts the traffic of each task.
+
+Each night has a backup, GFS retention and garbage collection.
+It needs root, and a mount namespace of its own. It writes a report to benches/results, and the curves to docs/images.
+"""
+
+import argparse
+import datetime
+import os
+import re
+import statistics
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from ageing_disks import DISKS, Database, Disk
+from counting_store import Link, Store
+from curves import chart
+from figures import DOWNLOAD_PRICE, STORAGE_PRICE, Ageing, Fresh, Night, markdown
+from programs import Place, Program, Restic, Tresor
+
+ROOT = Path(__file__).resolve().parent.parent.parent
+RELEASE = "79ba9e7f"
+PRICES = f"storage={STORAGE_PRICE},download={DOWNLOAD_PRICE}"
+RESTORE_EVERY = 15
+LINK_ROUND_TRIP_SECONDS, LINK_BITS_PER_SECOND, LINK_ROUNDS = 0.030, 100e6, 3
+
+
+@dataclass(frozen=True)
+class Variant:
+    name: str
+    start: Callable[[Place, str, Path], Program]
+    # The only disk for which it runs.
+    disk: str | None = None
+
+
+def variants(program: Path, released: Path) -> list[Variant]:
+    """The first one is the baseline."""
+
+    def tresor(name: str, path: Path, vault_format: int) -> Variant:
+        return Variant(name, lambda place, bucket, disk: Tresor(place, bucket, disk, path, vault_format))
+
+    def priced(name: str, vault_format: int) -> Variant:
+        def start(place: Place, bucket: str, disk: Path) -> Program:
+            home = Tresor(place, bucket, disk, program, vault_format)
+            home.command("vault", "store", "set", "main", "0", "--prices", PRICES)
+            return home
+
+        return Variant(name, start, Database.name)
+
+    return [
+        tresor(f"{RELEASE}, format 1", released, 1),
+        tresor(f"{RELEASE}, format 2", released, 2),
+        tresor("format 1", program, 1),
+        tresor("format 2", program, 2),
+        Variant("restic", Restic),
+        priced("format 2 with prices", 2),
+    ]
+
+
+def measure_fresh(place: Place, disk: Disk, released: Path) -> Fresh:
+    """Restores the disk from a vault of the released program that has nothing else."""
+    fresh = Tresor(place, "fresh", disk.path, released, 1)
+    fresh.back_up()
+    traffic = fresh.restore_newest().traffic
+    fresh.remove()
+    return Fresh(traffic.downloaded, disk.data_bytes())
+
+
+def pass_night(program: Program, night: int, fresh: Fresh | None) -> Night:
+    program.night = night
+    collection = program.collect_garbage()
+    figures = Night(night, collection, program.back_up())
+    if fresh is None:
+        return figures
+    return replace(figures, fresh=fresh, restore=program.restore_newest().traffic, stored=program.stored())
+
+
+def measure_last_night(place: Place, programs: dict[str, Program], ageing: dict[str, Ageing]) -> None:
+    for name, program in programs.items():
+        if isinstance(program, Tresor):
+            ageing[name].oldest = program.restore_oldest().traffic
+            ageing[name].copy = program.copy_newest()
+            ageing[name].points = len(program.points())
+            ageing[name].marking = program.mark_with_caches()
+    place.store.link = Link(LINK_ROUND_TRIP_SECONDS, LINK_BITS_PER_SECOND)
+    rounds = [{name: program.restore_newest() for name, program in programs.items()} for _ in range(LINK_ROUNDS)]
+    place.store.link = None
+    for name in programs:
+        ageing[name].link_seconds = statistics.median(restores[name].seconds for restores in rounds)
+
+
+def age(place: Place, disk: Disk, chosen: list[Variant], released: Path, nights: int) -> dict[str, Ageing]:
+    buckets = {variant.name: f"{disk.name}-{number}" for number, variant in enumerate(chosen)}
+    programs = {variant.name: variant.start(place, buckets[variant.name], disk.path) for variant in chosen}
+    ageing = {name: Ageing() for name in programs}
+    with ThreadPoolExecutor(os.cpu_count()) as threads:
+        for night in range(1, nights + 1):
+            if night > 1:
+                disk.pass_day()
+            fresh = None
+            if night in (1, nights) or night % RESTORE_EVERY == 0:
+                print(f"{disk.name}: night {night} of {nights}", file=sys.stderr)
+                fresh = measure_fresh(place, disk, released)
+            running = {name: threads.submit(pass_night, program, night, fresh) for name, program in programs.items()}
+            for name, figures in running.items():
+                ageing[name].nights.append(figures.result())
+    measure_last_night(place, programs, ageing)
+    for program in programs.values():
+        program.remove()
+    return ageing
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("program", type=Path)
+    parser.add_argument("released", type=Path, help=f"the program of {RELEASE}")
+    parser.add_argument("work", type=Path)
+    parser.add_argument("--nights", type=int, default=365, help="a shorter run only prints its report")
+    parser.add_argument("--only", default="", help='a regular expression for "DISK: VARIANT"; it only prints, too')
+    options = parser.parse_args()
+
+    options.work.mkdir(parents=True, exist_ok=True)
+    results = {}
+    with tempfile.TemporaryDirectory(dir=options.work) as name:
+        folder = Path(name).resolve()
+        (folder / "store").mkdir()
+        place = Place(folder, Store(folder / "store"), folder / "clock.so")
+        clock = ROOT / "cli/tests/common/clock.c"
+        subprocess.run(["cc", "-shared", "-fPIC", "-o", place.clock, clock, "-ldl"], check=True)
+        for kind in DISKS:
+            every = variants(options.program, options.released)
+            every = [variant for variant in every if variant.disk in (None, kind.name)]
+            chosen = [variant for variant in every if re.search(options.only, f"{kind.name}: {variant.name}")]
+            if chosen:
+                results[kind.name] = age(place, kind(folder), chosen, options.released, options.nights)
+
+    date = datetime.datetime.now(datetime.UTC).date().isoformat()
+    report = markdown(date, results)
+    print(report)
+    if options.nights == parser.get_default("nights") and not options.only:
+        (ROOT / f"benches/results/{date}-year.md").write_text(report)
+        (ROOT / "docs/images/year.svg").write_text(chart(results))
+
+
+if __name__ == "__main__":
+    main()
