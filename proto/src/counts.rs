@@ -22,6 +22,7 @@ macro_rules! travels_as {
                     packs: counts.packs,
                     bytes_data: counts.bytes_data,
                     bytes_scrambled: counts.bytes_scrambled,
+                    bytes_rewritten: counts.bytes_rewritten,
                     puts: counts.requests.put,
                     gets: counts.requests.get,
                     heads: counts.requests.head,
@@ -46,6 +47,7 @@ macro_rules! travels_as {
                     packs: message.packs,
                     bytes_data: message.bytes_data,
                     bytes_scrambled: message.bytes_scrambled,
+                    bytes_rewritten: message.bytes_rewritten,
                     requests: Requests {
                         put: message.puts,
                         get: message.gets,
@@ -77,6 +79,7 @@ mod tests {
             chunks_known: 7,
             bytes_data: 16,
             bytes_scrambled: 17,
+            bytes_rewritten: 18,
             segments_inherited: 8,
             lookups: 9,
             packs: 10,

@@ -6,5 +6,7 @@
 pub const INTEGRITY: u32 = 1;
 /// The worker rehearses starts, repeats a check only after a change, and rolls VMs back. The same version brought [`INTEGRITY`].
 pub const REHEARSALS: u32 = INTEGRITY;
+/// The worker's garbage collection finds every copy of a forgotten chunk. The same version brought [`INTEGRITY`].
+pub const DUPLICATES: u32 = INTEGRITY;
 /// The level of this version.
 pub const CURRENT: u32 = INTEGRITY;

@@ -20,6 +20,7 @@ pub struct MemoryControl {
     cluster: ClusterId,
     sessions: AtomicU64,
     fenced: AtomicBool,
+    allows_rewrites: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -36,6 +37,7 @@ impl MemoryControl {
             cluster: ClusterId::random(),
             sessions: AtomicU64::new(0),
             fenced: AtomicBool::new(false),
+            allows_rewrites: AtomicBool::new(true),
             state: Mutex::default(),
         }
     }
@@ -43,6 +45,11 @@ impl MemoryControl {
     /// Refuses every commit from now on.
     pub fn fence(&self) {
         self.fenced.store(true, Ordering::Relaxed);
+    }
+
+    /// A cluster allows none while it has an older worker.
+    pub fn allow_rewrites(&self, is_allowed: bool) {
+        self.allows_rewrites.store(is_allowed, Ordering::Relaxed);
     }
 
     /// All that was committed, in order.
@@ -91,6 +98,10 @@ impl Control for MemoryControl {
         );
         state.commits.push(commit);
         Ok(())
+    }
+
+    fn allows_rewrites(&self) -> bool {
+        self.allows_rewrites.load(Ordering::Relaxed)
     }
 
     async fn pins(&self) -> Vec<PointId> {

@@ -87,6 +87,14 @@ async fn nights_keep_a_restore_cheap_within_their_budget_and_spare_quiet_segment
     assert!(db.restore_cost().await > 2.5);
 
     let changed = (BUSY * PAGES_A_NIGHT * PAGE) as u64;
+    db.stage.control.allow_rewrites(false);
+    db.stage.pass_night();
+    assert!(
+        db.back_up().await.bytes_new <= changed,
+        "an older worker would not erase the copies"
+    );
+    db.stage.control.allow_rewrites(true);
+
     for night in 0..BUSY {
         db.stage.pass_night();
         let counts = db.back_up().await;
@@ -94,6 +102,7 @@ async fn nights_keep_a_restore_cheap_within_their_budget_and_spare_quiet_segment
             (DATA as u64..=DATA as u64 + changed).contains(&counts.bytes_new),
             "night {night}: {counts:?}"
         );
+        assert!(counts.bytes_new - counts.bytes_rewritten <= changed);
         assert!(counts.bytes_scrambled <= changed, "old data are no sign of ransomware");
     }
     assert!(

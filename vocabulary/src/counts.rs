@@ -41,6 +41,9 @@ pub struct Counts {
     /// New bytes that look random, and lie where the parent had data.
     #[serde(skip)]
     pub bytes_scrambled: u64,
+    /// The part of `bytes_new` that the parent had, and that was stored again to keep restores fast.
+    #[serde(skip)]
+    pub bytes_rewritten: u64,
 }
 
 /// Requests to a store, by kind.
@@ -78,9 +81,11 @@ impl AddAssign for Counts {
             requests,
             bytes_data,
             bytes_scrambled,
+            bytes_rewritten,
         } = other;
         self.bytes_data = self.bytes_data.saturating_add(bytes_data);
         self.bytes_scrambled = self.bytes_scrambled.saturating_add(bytes_scrambled);
+        self.bytes_rewritten = self.bytes_rewritten.saturating_add(bytes_rewritten);
         self.bytes_read = self.bytes_read.saturating_add(bytes_read);
         self.bytes_new = self.bytes_new.saturating_add(bytes_new);
         self.bytes_stored = self.bytes_stored.saturating_add(bytes_stored);
@@ -149,6 +154,7 @@ mod tests {
             chunks_known: 7,
             bytes_data: 0,
             bytes_scrambled: 0,
+            bytes_rewritten: 0,
             segments_inherited: 8,
             lookups: 9,
             packs: 10,

@@ -17,26 +17,36 @@ use crate::vault::Vault;
 /// The chunks of one search: about 100 GB of data, in 64 MB.
 const CHUNKS_MAX: usize = 4 << 20;
 
-/// The beginning of each chunk's id, and its layer. Another chunk with the same beginning only costs a repack.
-#[derive(Default)]
-pub(super) struct ForgottenChunks(Vec<(u64, u64)>);
+/// The chunks whose other copies are not marked yet.
+pub(super) struct ForgottenChunks {
+    vault: Arc<Vault>,
+    /// The beginning of each chunk's id, and its layer. Another chunk with the same beginning only costs a repack.
+    chunks: Vec<(u64, u64)>,
+}
 
 fn prefix(id: ChunkId) -> u64 {
     u64::from_le_bytes(*id.0.first_chunk().expect("an id has 32 bytes"))
 }
 
 impl ForgottenChunks {
+    pub(super) fn new(vault: Arc<Vault>) -> Self {
+        Self {
+            vault,
+            chunks: Vec::new(),
+        }
+    }
+
     pub(super) fn add(&mut self, layer: u64, id: ChunkId) {
-        self.0.push((prefix(id), layer));
+        self.chunks.push((prefix(id), layer));
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.0.len() >= CHUNKS_MAX
+        self.chunks.len() >= CHUNKS_MAX
     }
 
     /// Marks all copies of the chunks in their layers, and empties itself. It reads the vault's index segments, unless it is empty.
-    pub(super) async fn mark_copies(&mut self, vault: &Arc<Vault>, marked: &mut MarkSet) -> Result<()> {
-        let mut chunks = std::mem::take(&mut self.0);
+    pub(super) async fn mark_copies(&mut self, marked: &mut MarkSet) -> Result<()> {
+        let mut chunks = std::mem::take(&mut self.chunks);
         if chunks.is_empty() {
             return Ok(());
         }
@@ -45,7 +55,7 @@ impl ForgottenChunks {
             chunks,
             marked: Mutex::new(marked),
         };
-        Box::pin(rebuild(vault, &search, &mut |_| {})).await.map(drop)
+        Box::pin(rebuild(&self.vault, &search, &mut |_| {})).await.map(drop)
     }
 }
 

@@ -52,8 +52,8 @@ pub struct Marker {
     options: MarkOptions,
     reader: VaultReader,
     marked: MarkSet,
-    /// Those whose other copies are not marked yet.
-    forgotten: ForgottenChunks,
+    /// Set if the copies of forgotten chunks are searched.
+    forgotten: Option<ForgottenChunks>,
     /// A walk began and did not finish, so the marks are incomplete.
     is_torn: bool,
     /// The frame that was last read for a copy. Consecutive chunks mostly share it.
@@ -106,7 +106,7 @@ impl Marker {
             reader: VaultReader::new(vault, None),
             marked: MarkSet::new(&options.spill, options.memory),
             options,
-            forgotten: ForgottenChunks::default(),
+            forgotten: None,
             is_torn: false,
             intact_frame: None,
         }
@@ -140,10 +140,19 @@ impl Marker {
         Ok(())
     }
 
+    /// Enables [`Self::copies_of_forgotten`], which then reads the index segments of this vault. Call it before the first forgotten point.
+    #[doc(hidden)]
+    pub fn search_copies_in(&mut self, vault: Arc<Vault>) {
+        self.forgotten = Some(ForgottenChunks::new(vault));
+    }
+
     /// Marks the copies of forgotten chunks to which no hint leads. Call it after the last forgotten point.
     #[doc(hidden)]
     pub async fn copies_of_forgotten(&mut self) -> Result<()> {
-        self.forgotten.mark_copies(self.reader.vault(), &mut self.marked).await
+        match &mut self.forgotten {
+            Some(chunks) => chunks.mark_copies(&mut self.marked).await,
+            None => Ok(()),
+        }
     }
 
     /// Returns the marks.
@@ -187,7 +196,7 @@ impl Marker {
             }
             let below = self.pieces(&walk, pieces).await?;
             waiting.push(below.into());
-            if self.forgotten.is_full() {
+            if self.forgotten.as_ref().is_some_and(ForgottenChunks::is_full) {
                 self.copies_of_forgotten().await?;
             }
             self.marked.make_room().await?;
@@ -292,8 +301,12 @@ impl Marker {
             if is_new && layer == NEEDED && (self.options.damaged)(&at) {
                 damaged.push((chunk, (chunk.id, at)));
             }
-            if is_new && layer != NEEDED && !self.marked.has_chunk(NEEDED, at) {
-                self.forgotten.add(layer, chunk.id);
+            if is_new
+                && layer != NEEDED
+                && !self.marked.has_chunk(NEEDED, at)
+                && let Some(forgotten) = &mut self.forgotten
+            {
+                forgotten.add(layer, chunk.id);
             }
         }
         let lost: Vec<(ChunkId, Location)> = damaged.iter().map(|(_, lost)| *lost).collect();

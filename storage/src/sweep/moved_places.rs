@@ -40,6 +40,12 @@ pub struct RelocationResolver {
     main: OnceLock<Arc<Self>>,
 }
 
+impl std::fmt::Debug for RelocationResolver {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("RelocationResolver").finish_non_exhaustive()
+    }
+}
+
 impl RelocationResolver {
     /// Creates a resolver. `known` are the packs that have an object in `moved/`. With `None`, they are listed on first use.
     pub fn new(vault: Arc<Vault>, known: Option<BTreeSet<PackId>>) -> Self {
@@ -55,8 +61,8 @@ impl RelocationResolver {
 
     /// A resolver for the pieces of a few points. It never lists `moved/`, which may have millions of objects.
     ///
-    /// ◆ It misses the redirect of a pack that the newest list still keeps. That is harmless to a reader, because the pack exists.
-    /// But garbage collection must know every redirect.
+    /// ◆ It misses the redirect of a pack that the newest list still keeps. A reader asks for it once it finds the pack missing.
+    /// But garbage collection, and a backup around known damage, must know every redirect.
     #[doc(hidden)]
     pub fn by_pack_list(vault: Arc<Vault>) -> Self {
         Self {

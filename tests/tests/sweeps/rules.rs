@@ -148,8 +148,6 @@ fn marks_serve_again_only_if_nothing_was_moved() {
         cluster.backs_up(cluster.protects(), &disk(1), How::default()).await;
         make_small_packs(&cluster).await;
         cluster.frees_space(MOVING).await;
-        // A run that condemns live data keeps no marks, so this one makes them.
-        cluster.frees_space(AGAIN).await;
         let moves_max = u64::MAX;
         cluster.frees_space(SweepSpec { moves_max, ..AGAIN }).await;
         cluster.frees_space(AGAIN).await;

@@ -404,6 +404,15 @@ fn a_backup_names_the_places_to_which_leaves_and_chunks_were_moved() {
 
 #[test]
 fn a_backup_stores_again_what_was_damaged_after_it_was_moved() {
+    back_up_after_damage_in_moved_data(false);
+}
+
+#[test]
+fn a_backup_finds_damage_in_moved_data_without_a_pack_list() {
+    back_up_after_damage_in_moved_data(true);
+}
+
+fn back_up_after_damage_in_moved_data(loses_lists: bool) {
     run(Box::pin(async {
         let cluster = Cluster::new().await;
         let (item, disk) = (cluster.protects(), disk(1));
@@ -420,6 +429,9 @@ fn a_backup_stores_again_what_was_damaged_after_it_was_moved() {
             .restores(&stage.reader_without_index(), item, before_it)
             .await;
         assert!(damaged.is_err(), "its hints lead there by `moved/`");
+        for name in stage.names(names::LISTS).into_iter().filter(|_| loses_lists) {
+            stage.memory.delete(&name).await.unwrap();
+        }
         // The disk has not changed, so nothing else than the damage tells that its data are needed again.
         let point = cluster.backs_up(item, &disk, How::default()).await;
         cluster

@@ -55,6 +55,7 @@ pub(crate) struct LeaseControl {
     /// The manifest of the vault's newest point, according to the log.
     pub(super) newest_manifest: Option<String>,
     pub(super) distrusts_index: Arc<AtomicBool>,
+    pub(super) allows_rewrites: bool,
     pub(super) pins: Vec<PointId>,
     pub(super) findings: u64,
     /// Points found damaged before the attempt began to read.
@@ -360,6 +361,10 @@ impl Control for LeaseControl {
 
     async fn has(&self, point: PointId) -> Result<bool, ControlError> {
         self.is_logged(point).await
+    }
+
+    fn allows_rewrites(&self) -> bool {
+        self.allows_rewrites
     }
 
     async fn pins(&self) -> Vec<PointId> {

@@ -289,6 +289,10 @@ impl Control for MachineControl {
         self.together.control.is_logged(point).await
     }
 
+    fn allows_rewrites(&self) -> bool {
+        self.together.control.allows_rewrites
+    }
+
     async fn pins(&self) -> Vec<PointId> {
         self.together.control.pins.clone()
     }

@@ -295,6 +295,7 @@ impl Job {
                 ))
             }),
             distrusts_index: Arc::clone(&vault.distrusts_index),
+            allows_rewrites: self.integrity().is_some_and(|told| told.rewrites),
             pins,
             findings: self.lease.findings,
             harmed: OnceLock::new(),

@@ -55,7 +55,7 @@ const POLL: Duration = Duration::from_secs(20);
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 /// The longest pause after another process held this identity. The cluster answers, and a moved worker should return soon.
 const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// How often idle vaults are closed.
+/// How often idle vaults are closed, and running jobs report their traffic.
 const UPKEEP: Duration = Duration::from_secs(30);
 /// How long a shutdown waits for logs in flight.
 const LOGS_LEAVING: Duration = Duration::from_secs(3);
@@ -680,6 +680,7 @@ impl Agent {
         if now >= self.due.upkeep {
             self.due.upkeep = now + UPKEEP;
             self.vaults.close_idle(now);
+            self.report_traffic();
         }
     }
 }

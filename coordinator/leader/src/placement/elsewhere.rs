@@ -20,6 +20,8 @@ const PREFERENCE_MS: i64 = 120_000;
 pub(crate) const RETRY_ELSEWHERE_MS: i64 = 3600 * 1000;
 /// How long a mark job waits for a busy worker that has its recipes.
 const CACHE_HOLDER_MS: i64 = 1800 * 1000;
+/// A store counts as short of space for so long after it has refused a write.
+const REFUSAL_MS: u64 = 3600 * 1000;
 /// The first so many eligible workers hold the caches. That bounds the cost of each decision.
 const CACHE_HOLDERS_MAX: usize = 64;
 
@@ -81,15 +83,21 @@ fn is_left_to_cache_holder(
         }) => 0,
         _ => return false,
     };
-    // Only a scheduled run has a low priority. Nobody waits for it, and the store is not full.
+    // Only a scheduled run has a low priority.
     if job.spec.priority >= 0 || !job.attempts.is_empty() || waited >= CACHE_HOLDER_MS {
+        return false;
+    }
+    // `--now` waits for the current run. An operator needs it after `--forget`, or when space is short.
+    let vault = job.spec.vault;
+    let has_forgotten = state.forgotten().values().any(|purge| purge.vault == vault);
+    if has_forgotten || presence.rooms.is_short(vault, now_ms.saturating_sub(REFUSAL_MS)) {
         return false;
     }
     let is_lasting = |(other, row): &(&WorkerId, &Worker)| {
         !row.removed && !row.drained && row.facts.jobs && unfit_for_work(state, presence, **other, row, job).is_none()
     };
     let weight = |(other, _): &(&WorkerId, &Worker)| {
-        let parts = [&job.spec.vault.0[..], &share.to_le_bytes(), &other.0.to_le_bytes()];
+        let parts = [&vault.0[..], &share.to_le_bytes(), &other.0.to_le_bytes()];
         *blake3::hash(&parts.concat()).as_bytes()
     };
     let candidates = state.workers().iter().filter(is_lasting).take(CACHE_HOLDERS_MAX);

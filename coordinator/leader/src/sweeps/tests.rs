@@ -572,6 +572,10 @@ fn each_share_is_marked_by_the_same_worker_every_day_unless_that_keeps_it_waitin
         lead.works();
         lead.look();
     }
+    lead.presence.rooms.note(MAIN, VaultSpace { free: 5, total: 100 });
+    assert_eq!(offers(&lead), [Some(lead.parts()[0].0); 2], "space is short");
+    lead.presence.rooms.note(MAIN, VaultSpace { free: 50, total: 100 });
+    assert_ne!(offers(&lead)[0], offers(&lead)[1]);
     lead.pass(120_000);
     assert_eq!(offers(&lead), [Some(lead.parts()[0].0); 2]);
 }

@@ -115,6 +115,7 @@ impl Dice {
             chunks_known: self.next(),
             bytes_data: 0,
             bytes_scrambled: 0,
+            bytes_rewritten: 0,
             segments_inherited: self.next(),
             lookups: self.next(),
             packs: self.next(),

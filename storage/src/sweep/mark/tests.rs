@@ -304,6 +304,7 @@ async fn a_forgotten_chunk_is_marked_in_a_copy_that_no_point_names() {
     let forgotten = stage.back_up(3, &[2, 4], None).await;
 
     let mut marker = stage.marker(stage.options());
+    marker.search_copies_in(Arc::clone(&stage.vault));
     marker.item(&[live]).await.unwrap();
     marker.forgotten(9, &forgotten).await.unwrap();
     marker.copies_of_forgotten().await.unwrap();

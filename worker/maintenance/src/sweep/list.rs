@@ -190,7 +190,10 @@ async fn make(
 fn condemns_live_data(list: &List, marked: &MarkSet) -> Result<bool, Error> {
     for needs in marked.needs() {
         let (layer, needs) = needs?;
-        if layer == 0 && list.standing(needs.pack) == (PackStatus::Struck { at: 0 }) {
+        if layer == 0
+            && list.standing(needs.pack) == (PackStatus::Struck { at: 0 })
+            && !list.explains_absence(needs.pack)
+        {
             return Ok(true);
         }
     }

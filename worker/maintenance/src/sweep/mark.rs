@@ -137,6 +137,9 @@ async fn walk(
     let moves = Arc::new(RelocationResolver::new(Vault::in_main(vault), Some(moved)));
     let options = options(engine, work, before, damage);
     let mut marker = Marker::new(Arc::clone(vault), Arc::clone(&engine.index), moves, options);
+    if !work.dry {
+        marker.search_copies_in(Arc::clone(&engine.vault));
+    }
     let (mut forgotten, mut walked) = (Vec::new(), 0);
     for share in shares {
         let mut items: BTreeMap<ItemId, Vec<LoggedPoint>> = BTreeMap::new();

@@ -4,14 +4,14 @@
 //! So the coordinators' log or the vault's catalogue also provides the verify results.
 
 use std::collections::{BTreeSet, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::OnceCell;
 use tresor_proto::damage::Damage;
 use tresor_storage::Error;
 use tresor_storage::ids::{ChunkId, Location, PackId};
 use tresor_storage::index::{ChunkIndex, LookupResult};
-use tresor_storage::sweep::List;
+use tresor_storage::sweep::{List, RelocationResolver};
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::causes::chain;
 
@@ -26,6 +26,8 @@ pub struct KnownDamage {
     told: Arc<Damage>,
     /// The newest pack list, loaded lazily.
     list: OnceCell<Option<List>>,
+    /// ◆ It lists all redirects. If the newest pack list was lost, an older one would hide that pieces have moved to a damaged place.
+    moves: OnceLock<RelocationResolver>,
 }
 
 impl KnownDamage {
@@ -39,6 +41,7 @@ impl KnownDamage {
             noted: noted.into_iter().collect(),
             told: Arc::clone(told),
             list: OnceCell::new(),
+            moves: OnceLock::new(),
         }
     }
 
@@ -66,7 +69,8 @@ impl KnownDamage {
             return BTreeSet::new();
         }
         let looking = async {
-            let now = reader.moves().resolve_all(hints).await?;
+            let new_resolver = || RelocationResolver::new(Arc::clone(reader.vault()), None);
+            let now = self.moves.get_or_init(new_resolver).resolve_all(hints).await?;
             let list = self.list.get_or_try_init(|| read_newest_list(reader.vault())).await?;
             Ok::<_, Error>((now, list))
         };

@@ -130,7 +130,7 @@ async fn make(
         });
         let cache = engine.grain_cache.as_ref().filter(|_| vault.keyring.is_upgraded);
         let cache = cache.map(|path| GrainCache::new(path, &vault.ids, request.item, &disk.name));
-        let rewrites = parent.clone().zip(parents);
+        let rewrites = parent.clone().zip(parents).filter(|_| engine.control.allows_rewrites());
         let rewrites = rewrites.and_then(|(tree, point)| RewriteBudget::new(tree, &point.time, &request.time));
         lanes.push(Lane {
             context: line.context(disk, parent, cache, rewrites)?,

@@ -53,7 +53,8 @@ pub(super) struct DiskContext {
     pub(super) source: Arc<dyn DiskSource>,
     pub(super) disk: String,
     pub(super) parent: Option<Arc<Tree>>,
-    /// The same recipe, through the metadata cache. ◆ It serves only leaves of changed segments, which the new point replaces.
+    /// The same recipe, through the metadata cache. It serves the leaves of segments that seem changed.
+    /// If such a segment is unchanged, the new point inherits the leaf unread, as it does for any other unchanged segment.
     pub(super) cached_parent: Option<Tree>,
     pub(super) damage: Arc<KnownDamage>,
     /// Whether to wait for chunks that other sessions are storing. False if the disk may change before it is read again.

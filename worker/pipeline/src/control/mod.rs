@@ -170,6 +170,12 @@ pub trait Control: Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Whether a backup may store fragmented segments again. ◆ An older worker's garbage collection would leave such a copy after `--forget`.
+    #[doc(hidden)]
+    fn allows_rewrites(&self) -> bool {
+        true
+    }
+
     /// The points that open sessions pin.
     async fn pins(&self) -> Vec<PointId>;
 

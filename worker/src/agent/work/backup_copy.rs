@@ -256,6 +256,10 @@ impl Control for VerifyingControl {
         self.control.has(point).await
     }
 
+    fn allows_rewrites(&self) -> bool {
+        self.control.allows_rewrites()
+    }
+
     async fn pins(&self) -> Vec<PointId> {
         self.control.pins().await
     }

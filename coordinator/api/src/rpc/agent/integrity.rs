@@ -45,6 +45,7 @@ pub(super) fn of_lease(state: &State, job: &Job, started: Time) -> Option<v1::Le
     told.distrusts_index = state.distrusts_index(vault);
     told.writes_spares = matches!(work, Work::Claim | Work::Keys(_) | Work::Verify(_) | Work::Store(_))
         && state.all_workers_reach(protocol_level::INTEGRITY);
+    told.rewrites = state.all_workers_reach(protocol_level::DUPLICATES);
     if let Some(id) = row.and_then(|row| row.newest_point)
         && let Some(item) = item_of_witness(state, job, id)
     {

@@ -70,11 +70,18 @@ fn lock_result(report: &v1::LocksReport) -> LockResult {
     }
 }
 
+/// Estimates the stored bytes without rewritten segments. Those would raise the usual size of a backup, and so hide a large change.
+fn take_stored_for_changes(counts: &mut Counts) -> u64 {
+    let rewritten = std::mem::take(&mut counts.bytes_rewritten).min(counts.bytes_new);
+    let share = u128::from(counts.bytes_stored) * u128::from(rewritten) / u128::from(counts.bytes_new.max(1));
+    counts.bytes_stored - u64::try_from(share).unwrap_or(0)
+}
+
 /// Takes the signal's numbers out of the counts, where the log does not store them. Older workers report none.
 fn take_samples(outcome: &mut Outcome) -> Vec<(PointId, Sample)> {
     let take = |counts: &mut Counts| Sample {
         data: std::mem::take(&mut counts.bytes_data),
-        stored: counts.bytes_stored,
+        stored: take_stored_for_changes(counts),
         scrambled: std::mem::take(&mut counts.bytes_scrambled),
     };
     let points = match outcome {
@@ -564,5 +571,23 @@ impl AgentService {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rewritten_segments_are_no_change_for_the_ransomware_signal() {
+        let mut counts = Counts {
+            bytes_new: 1000,
+            bytes_rewritten: 900,
+            bytes_stored: 500,
+            ..Counts::default()
+        };
+        assert_eq!(take_stored_for_changes(&mut counts), 50);
+        assert_eq!((counts.bytes_stored, counts.bytes_rewritten), (500, 0));
+        assert_eq!(take_stored_for_changes(&mut Counts::default()), 0);
     }
 }

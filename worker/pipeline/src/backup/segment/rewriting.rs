@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tresor_storage::bounds::GRAIN;
 use tresor_vocabulary::counts::Counts;
 
 use super::DiskContext;
@@ -24,6 +25,8 @@ impl DiskContext {
             && rewrite::is_costly(&leaf)
             && budget.take().await
         {
+            let known_grains = leaf.data_grains().saturating_sub(leaf.new_grains());
+            counts.bytes_rewritten += u64::from(known_grains) * u64::from(GRAIN);
             drop(leaf);
             return Box::pin(self.rewrite(segment, counts)).await;
         }
