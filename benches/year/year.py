@@ -102,13 +102,14 @@ def age(place: Place, disk: Disk, chosen: list[Variant], released: Path, nights:
         for night in range(1, nights + 1):
             if night > 1:
                 disk.pass_day()
-            fresh = None
-            if night in (1, nights) or night % RESTORE_EVERY == 0:
-                print(f"{disk.name}: night {night} of {nights}", file=sys.stderr)
-                fresh = measure_fresh(place, disk, released)
+            is_measured = night in (1, nights) or night % RESTORE_EVERY == 0
+            fresh = measure_fresh(place, disk, released) if is_measured else None
             running = {name: threads.submit(pass_night, program, night, fresh) for name, program in programs.items()}
             for name, figures in running.items():
                 ageing[name].nights.append(figures.result())
+            if is_measured:
+                ratios = " ".join(f"{year.restores()[-1][1]:.2f}" for year in ageing.values())
+                print(f"{disk.name}: night {night} of {nights}, restores over a fresh one: {ratios}", file=sys.stderr)
     measure_last_night(place, programs, ageing)
     for program in programs.values():
         program.remove()
@@ -125,6 +126,7 @@ def main() -> None:
     options = parser.parse_args()
 
     options.work.mkdir(parents=True, exist_ok=True)
+    date = datetime.datetime.now(datetime.UTC).date().isoformat()
     results = {}
     with tempfile.TemporaryDirectory(dir=options.work) as name:
         folder = Path(name).resolve()
@@ -138,12 +140,10 @@ def main() -> None:
             chosen = [variant for variant in every if re.search(options.only, f"{kind.name}: {variant.name}")]
             if chosen:
                 results[kind.name] = age(place, kind(folder), chosen, options.released, options.nights)
+                print(markdown(date, {kind.name: results[kind.name]}), flush=True)
 
-    date = datetime.datetime.now(datetime.UTC).date().isoformat()
-    report = markdown(date, results)
-    print(report)
     if options.nights == parser.get_default("nights") and not options.only:
-        (ROOT / f"benches/results/{date}-year.md").write_text(report)
+        (ROOT / f"benches/results/{date}-year.md").write_text(markdown(date, results))
         (ROOT / "docs/images/year.svg").write_text(chart(results))
 
 
