@@ -35,7 +35,7 @@ help: ## show this list
 	@echo "  make test-long takes SUITES=name,name, FORCE=1 (repeat what has passed) and ONLY=pattern (a regular expression for tests and checks)."
 	@echo "  make soak takes MINUTES=30 and ONLY=pattern. With SEED=number it replays a failure."
 	@echo "  make fuzz takes FUZZ_SECONDS=60 (for each target), ONLY=pattern and JOBS=number."
-	@echo "  make bench-year takes NIGHTS=365 and ONLY=pattern, such as 'pgbench: format 2'."
+	@echo "  make bench-year takes NIGHTS=365 and ONLY=pattern, such as 'files' or 'pgbench: format 2'."
 	@echo "  make bench-fleet takes ONLY=backups or ONLY=maintenance."
 	@echo "  make bench takes TOOLS=tresor,restic,borg ROUNDS=2 DISKS=folder. make bench-far takes DISK=path (a raw image)."
 

@@ -8,8 +8,10 @@ import contextlib
 import functools
 import re
 import struct
+import sys
 import threading
 import time
+import traceback
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from email.utils import formatdate
@@ -76,6 +78,11 @@ class Store(ThreadingHTTPServer):
         self.traffic: defaultdict[str, Traffic] = defaultdict(Traffic)
         self.link: Link | None = None
         threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def handle_error(self, request: object, client_address: object) -> None:
+        """A program that exits drops its open requests. All other errors are printed."""
+        if not isinstance(sys.exception(), ConnectionError):
+            traceback.print_exc()
 
     @property
     def endpoint(self) -> str:

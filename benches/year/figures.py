@@ -85,7 +85,6 @@ class Ageing:
         return downloaded * DOWNLOAD_PRICE / (self.nights[-1].stored * STORAGE_PRICE)
 
 
-Results = dict[str, dict[str, Ageing]]
 Column = Callable[[Ageing], float | None]
 ROWS: list[tuple[str, Column]] = [
     ("points", lambda year: year.points),
@@ -124,13 +123,13 @@ def cell(value: float | None) -> str:
     return f"{value:,.0f}" if value >= 100 or value == int(value) else f"{value:.2f}"
 
 
-def markdown(date: str, results: Results) -> str:
-    lines = ["# A year of nights", "", f"`make bench-year` on {date}, with {machine()}."]
-    for disk, years in results.items():
-        lines += ["", f"## {disk}", "", f"| | {' | '.join(years)} |", "|---" * (len(years) + 1) + "|"]
-        for title, column in ROWS:
-            lines.append(f"| {title} | {' | '.join(cell(column(year)) for year in years.values())} |")
-        lines += ["", f"| restore on night | {' | '.join(years)} |", "|---" * (len(years) + 1) + "|"]
-        for night in zip(*(year.restores() for year in years.values()), strict=True):
-            lines.append(f"| {night[0][0]} | {' | '.join(cell(ratio) for _, ratio in night)} |")
+def markdown(date: str, disk: str, years: dict[str, Ageing]) -> str:
+    rule = "|---" * (len(years) + 1) + "|"
+    lines = [f"# A year of nights: {disk}", "", f"`make bench-year` on {date}, with {machine()}."]
+    lines += ["", f"| | {' | '.join(years)} |", rule]
+    for title, column in ROWS:
+        lines.append(f"| {title} | {' | '.join(cell(column(year)) for year in years.values())} |")
+    lines += ["", f"| restore on night | {' | '.join(years)} |", rule]
+    for night in zip(*(year.restores() for year in years.values()), strict=True):
+        lines.append(f"| {night[0][0]} | {' | '.join(cell(ratio) for _, ratio in night)} |")
     return "\n".join(lines) + "\n"

@@ -1,7 +1,8 @@
 """Ages three disks and a family of clones for a year, and counts the traffic of each task.
 
 Each night has a backup, GFS retention and garbage collection.
-It needs root, and a mount namespace of its own. It writes a report to benches/results, and the curves to docs/images.
+It needs root, and a mount namespace of its own. For each disk, it writes a report to benches/results,
+and the curves to docs/images.
 """
 
 import argparse
@@ -12,53 +13,53 @@ import statistics
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from ageing_disks import DISKS, Database, Disk
+from ageing_disks import DISKS, Database, Disk, FileServer, ScatteredPages
 from counting_store import Link, Store
-from curves import chart
+from curves import Curve, chart
 from figures import DOWNLOAD_PRICE, STORAGE_PRICE, Ageing, Fresh, Night, markdown
 from programs import Place, Program, Restic, Tresor
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 RELEASE = "79ba9e7f"
 PRICES = f"storage={STORAGE_PRICE},download={DOWNLOAD_PRICE}"
-RESTORE_EVERY = 15
+YEAR, RESTORE_EVERY = 365, 15
 LINK_ROUND_TRIP_SECONDS, LINK_BITS_PER_SECOND, LINK_ROUNDS = 0.030, 100e6, 3
+
+# Starts a program with a bucket and a disk.
+Start = Callable[[Place, str, Path], Program]
 
 
 @dataclass(frozen=True)
 class Variant:
     name: str
-    start: Callable[[Place, str, Path], Program]
-    # The only disk for which it runs.
-    disk: str | None = None
+    colour: str
+    start: Start
+    disks: Sequence[type[Disk]]
 
 
 def variants(program: Path, released: Path) -> list[Variant]:
     """The first one is the baseline."""
 
-    def tresor(name: str, path: Path, vault_format: int) -> Variant:
-        return Variant(name, lambda place, bucket, disk: Tresor(place, bucket, disk, path, vault_format))
+    def tresor(path: Path, vault_format: int) -> Start:
+        return lambda place, bucket, disk: Tresor(place, bucket, disk, path, vault_format)
 
-    def priced(name: str, vault_format: int) -> Variant:
-        def start(place: Place, bucket: str, disk: Path) -> Program:
-            home = Tresor(place, bucket, disk, program, vault_format)
-            home.command("vault", "store", "set", "main", "0", "--prices", PRICES)
-            return home
-
-        return Variant(name, start, Database.name)
+    def priced(place: Place, bucket: str, disk: Path) -> Program:
+        home = Tresor(place, bucket, disk, program, 2)
+        home.command("vault", "store", "set", "main", "0", "--prices", PRICES)
+        return home
 
     return [
-        tresor(f"{RELEASE}, format 1", released, 1),
-        tresor(f"{RELEASE}, format 2", released, 2),
-        tresor("format 1", program, 1),
-        tresor("format 2", program, 2),
-        Variant("restic", Restic),
-        priced("format 2 with prices", 2),
+        Variant(f"{RELEASE}, format 1", "#a0aec0", tresor(released, 1), DISKS),
+        Variant(f"{RELEASE}, format 2", "#ed8936", tresor(released, 2), [Database, ScatteredPages]),
+        Variant("format 1", "#2d3748", tresor(program, 1), DISKS),
+        Variant("format 2", "#2b6cb0", tresor(program, 2), DISKS),
+        Variant("restic", "#38a169", Restic, [Database, FileServer, ScatteredPages]),
+        Variant("format 2 with prices", "#805ad5", priced, [Database]),
     ]
 
 
@@ -116,18 +117,23 @@ def age(place: Place, disk: Disk, chosen: list[Variant], released: Path, nights:
     return ageing
 
 
+def save(date: str, disk: str, chosen: list[Variant], years: dict[str, Ageing]) -> None:
+    curves = [Curve(variant.name, variant.colour, years[variant.name].restores()) for variant in chosen]
+    (ROOT / f"benches/results/{date}-year-{disk}.md").write_text(markdown(date, disk, years))
+    (ROOT / f"docs/images/year-{disk}.svg").write_text(chart(disk, curves))
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path)
     parser.add_argument("released", type=Path, help=f"the program of {RELEASE}")
     parser.add_argument("work", type=Path)
-    parser.add_argument("--nights", type=int, default=365, help="a shorter run only prints its report")
-    parser.add_argument("--only", default="", help='a regular expression for "DISK: VARIANT"; it only prints, too')
+    parser.add_argument("--nights", type=int, default=YEAR, help="a shorter run only prints its report")
+    parser.add_argument("--only", default="", help='a regular expression for "DISK: VARIANT"')
     options = parser.parse_args()
 
     options.work.mkdir(parents=True, exist_ok=True)
     date = datetime.datetime.now(datetime.UTC).date().isoformat()
-    results = {}
     with tempfile.TemporaryDirectory(dir=options.work) as name:
         folder = Path(name).resolve()
         (folder / "store").mkdir()
@@ -135,16 +141,14 @@ def main() -> None:
         clock = ROOT / "cli/tests/common/clock.c"
         subprocess.run(["cc", "-shared", "-fPIC", "-o", place.clock, clock, "-ldl"], check=True)
         for kind in DISKS:
-            every = variants(options.program, options.released)
-            every = [variant for variant in every if variant.disk in (None, kind.name)]
+            every = [variant for variant in variants(options.program, options.released) if kind in variant.disks]
             chosen = [variant for variant in every if re.search(options.only, f"{kind.name}: {variant.name}")]
-            if chosen:
-                results[kind.name] = age(place, kind(folder), chosen, options.released, options.nights)
-                print(markdown(date, {kind.name: results[kind.name]}), flush=True)
-
-    if options.nights == parser.get_default("nights") and not options.only:
-        (ROOT / f"benches/results/{date}-year.md").write_text(markdown(date, results))
-        (ROOT / "docs/images/year.svg").write_text(chart(results))
+            if not chosen:
+                continue
+            years = age(place, kind(folder), chosen, options.released, options.nights)
+            print(markdown(date, kind.name, years), flush=True)
+            if options.nights == YEAR and chosen == every:
+                save(date, kind.name, chosen, years)
 
 
 if __name__ == "__main__":
