@@ -130,10 +130,10 @@ bench-month: ## measure what a month of pgbench days stores in each vault format
 
 bench-year: ## age three disks for a year, beside the last release and restic (needs root, and three hours)
 	@scripts/install-deps.sh build bench postgresql
-	@scripts/previous.sh 79ba9e7f
-	@scripts/build-demo.sh
+	@scripts/previous.sh 79ba9e7f year benches/year/profile.toml
+	@scripts/build-demo.sh --config benches/year/profile.toml
 	@unshare --mount --pid --fork --kill-child --mount-proc /usr/bin/python3 -B benches/year/year.py \
-		$(DEMO_PROGRAM) $(CARGO_TARGET_DIR)/released/79ba9e7f/tresor "$(CACHE)/bench" --nights="$${NIGHTS:-365}" --only="$$ONLY"
+		$(DEMO_PROGRAM) $(CARGO_TARGET_DIR)/released/year/tresor "$(CACHE)/bench" --nights="$${NIGHTS:-365}" --only="$$ONLY"
 
 bench-far: ## measure backups and restores with a store that is far away, and over a slow line (five minutes)
 	@scripts/install-deps.sh build bench

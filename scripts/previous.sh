@@ -4,8 +4,9 @@
 #   released/COMMIT/tresor      each release. Every later version goes on with whatever it has made
 #   released/previous/tresor    the version before this tree: the newest tag v* before it, or the newest release while there is none
 #
-#   scripts/previous.sh [COMMIT]    builds all of them, or only one release
-#   scripts/previous.sh --which     prints the version before this tree, and builds nothing
+#   scripts/previous.sh [COMMIT]            builds all of them, or only one release
+#   scripts/previous.sh COMMIT FOLDER FILE  builds one release as released/FOLDER/tresor, with a file of further settings for cargo
+#   scripts/previous.sh --which             prints the version before this tree, and builds nothing
 #
 # Each is built in a target folder of its own, since cargo takes two checkouts of one workspace for the same one. It takes
 # this tree's lock file, settings and profiles, and hard links to what is compiled already: so only Tresor's own crates are
@@ -30,14 +31,16 @@ trap clean EXIT
 
 others() { find "$target/debug/$1" -mindepth 1 -maxdepth 1 ! -iname '*tresor*' -print0; }
 
-build() { # folder version
-    local place=$target/released/$1 name=$2 commit built
+build() { # folder version [settings]
+    local place=$target/released/$1 name=$2 settings=${3:+$(realpath "$3")} commit built
     if ! commit=$(git rev-parse --quiet --verify "$name^{commit}" 2>/dev/null); then
         say "this clone lacks commit $name; fetch its history with 'git fetch --unshallow'"
         return 1
     fi
+    # A program with other settings must not be taken for the plain one.
+    local stamp=$commit${settings:+ $(cksum <"$settings")}
     for built in "$place" "$target"/released/*; do
-        if [ -x "$built/tresor" ] && [ "$(cat "$built/commit" 2>/dev/null)" = "$commit" ]; then
+        if [ -x "$built/tresor" ] && [ "$(cat "$built/commit" 2>/dev/null)" = "$stamp" ]; then
             # Both may be one version, which is compiled once.
             [ "$built" = "$place" ] || { rm -rf "$place" && cp -al "$built" "$place"; }
             return 0
@@ -63,14 +66,14 @@ build() { # folder version
     fi
     # With one small test, of the whole workspace: what tests want of other crates is what is compiled already.
     (cd "$place/source" && RUSTC_WORKSPACE_WRAPPER='' CARGO_TARGET_DIR=$place/target CARGO_INCREMENTAL=0 \
-        cargo build --workspace --bin tresor --test tidy)
+        cargo build --workspace --bin tresor --test tidy ${settings:+--config "$settings"})
     mv "$place/target/debug/tresor" "$place/tresor"
     clean
-    echo "$commit" >"$place/commit"
+    echo "$stamp" >"$place/commit"
 }
 
 if [ $# -gt 0 ]; then
-    build "$1" "$1"
+    build "${2:-$1}" "$1" "${3:-}"
     exit
 fi
 for release in "${releases[@]}"; do build "$release" "$release"; done
