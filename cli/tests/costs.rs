@@ -75,7 +75,7 @@ fn each_task_shows_its_traffic_and_its_cost() {
     site.says(
         &["vault", "show", "main"],
         0,
-        &[PRICES, "of 5", "under 34 % live", "NEXT 30 DAYS"],
+        &[PRICES, "of 5", "under 34 % live", "NEXT COST"],
     );
     let report = site.json(&["report", "capacity"]);
     assert_eq!(report["vaults"][0]["costs"][0]["prices"], PRICES);

@@ -31,15 +31,19 @@ pub(super) struct TaskRow {
 impl From<&v1::StoreCosts> for StoreCosts {
     fn from(store: &v1::StoreCosts) -> Self {
         let has_prices = !store.prices.is_empty();
+        let forecast = |task: &v1::TaskTraffic| {
+            let downloads = human::size(task.forecast_bytes_downloaded);
+            match has_prices {
+                true => format!("downloads {downloads}, costs {}", cost_text(task.forecast_cost)),
+                false => format!("downloads {downloads}"),
+            }
+        };
         let row = |task: &v1::TaskTraffic| TaskRow {
             task: task.task.clone(),
             downloaded: human::size(task.bytes_downloaded),
             uploaded: human::size(task.bytes_uploaded),
             requests: count(task.requests),
-            forecast: match has_prices {
-                true => format!("costs {}", cost_text(task.forecast_cost)),
-                false => format!("downloads {}", human::size(task.forecast_bytes_downloaded)),
-            },
+            forecast: forecast(task),
         };
         let mut notes = Vec::new();
         if has_prices {

@@ -76,6 +76,10 @@ impl Directory {
     }
 
     fn read(&self, key: MetadataKey, now: SystemTime) -> io::Result<Bytes> {
+        // Only a write evicts, so the entries of a disabled cache may still exist.
+        if self.bytes_max == 0 {
+            return Err(io::ErrorKind::NotFound.into());
+        }
         let file = File::open(self.folder(key).join(hex(&key.0)))?;
         let mut bytes = Vec::new();
         (&file).take(SMALL_OBJECT_MAX as u64).read_to_end(&mut bytes)?;
@@ -182,6 +186,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let hits = Vec::from_iter((0..5).map(|number| run(folder.path(), 10, 0..100, day(number))));
         assert_eq!((hits, entries(folder.path())), (vec![0, 10, 10, 10, 10], 10));
+    }
+
+    #[test]
+    fn a_disabled_cache_serves_none_of_its_former_entries() {
+        let folder = tempfile::tempdir().unwrap();
+        run(folder.path(), 10, 0..10, day(0));
+        assert_eq!(run(folder.path(), 0, 0..10, day(1)), 0);
+        assert_eq!(entries(folder.path()), 0);
     }
 
     #[test]

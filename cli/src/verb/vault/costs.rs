@@ -60,9 +60,9 @@ fn table(store: &v1::StoreCosts) -> String {
         ">DOWNLOADED",
         ">UPLOADED",
         ">REQUESTS",
-        ">NEXT 30 DAYS: DOWN",
-        ">UP",
-        ">COST",
+        ">NEXT DOWNLOADS",
+        ">NEXT UPLOADS",
+        ">NEXT COST",
     ];
     let columns = headings.len() - usize::from(!has_prices);
     let mut table = Table::new(&headings[..columns]);
@@ -87,7 +87,7 @@ fn table(store: &v1::StoreCosts) -> String {
     }
     let days = human::many(store.days as usize, "day");
     format!(
-        "\n\ntraffic of {} in {days}:\n{}",
+        "\n\ntraffic of {} in {days}, and the forecast for the next 30:\n{}",
         human::url(&store.url),
         table.render()
     )

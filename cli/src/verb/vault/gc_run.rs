@@ -273,10 +273,19 @@ impl<'a> SweepWatcher<'a> {
     /// The error for a failed run. The error of its last job is preferred, because it has details such as the failure kind.
     async fn failed(&self, why: String, job: Option<u64>) -> Result<CliError, CliError> {
         if let Some(job) = job {
-            done(self.cluster.get_job(job).await?)?;
+            done(failed_by_loss(self.cluster.get_job(job).await?))?;
         }
         Ok(failure(why))
     }
+}
+
+/// A run that meets lost data ends, which cancels the retry of its job. The user needs the loss, not the cancellation.
+fn failed_by_loss(mut job: Job) -> Job {
+    let kind = job.attempts.last().and_then(|attempt| Kind::of(&attempt.kind));
+    if job.state() == Some(JobState::Cancelled) && matches!(kind, Some(Kind::Missing | Kind::Corrupt)) {
+        job.state = JobState::Failed.into();
+    }
+    job
 }
 
 /// The latest job of a run that this command has seen.
@@ -310,6 +319,33 @@ pub(super) fn begins_late(job: &Job, now: Timestamp) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_run_that_met_lost_data_names_the_loss() {
+        let error = |kind: Kind| {
+            let attempt = v1::Attempt {
+                failure: String::from("a recipe is damaged"),
+                kind: kind.word().to_owned(),
+                ..Default::default()
+            };
+            let job = Job {
+                state: JobState::Cancelled.into(),
+                attempts: vec![attempt],
+                ..Job::default()
+            };
+            done(failed_by_loss(job)).expect_err("the job is not done")
+        };
+        let loss = error(Kind::Corrupt);
+        assert!(matches!(
+            loss,
+            ClusterError::JobFailed {
+                kind: Kind::Corrupt,
+                ..
+            }
+        ));
+        assert!(loss.to_string().contains("a recipe is damaged"), "{loss}");
+        assert!(matches!(error(Kind::Cancelled), ClusterError::JobCancelled { .. }));
+    }
 
     #[test]
     fn nobody_waits_an_hour_for_the_next_attempt() {
