@@ -88,6 +88,17 @@ fn a_seed_takes_damaged_keys_and_header_from_their_spare() {
 }
 
 #[test]
+fn a_takeover_outranks_a_claim_that_only_the_other_store_still_has() {
+    let site = home(&["a", "b"]);
+    back_up(&site, 1);
+    Fault::Loss.inject(&site, &first_in(&site, "b/cluster"), 50);
+    assert_eq!(take_over(&site, "b").code, 0);
+    let claim = first_in(&site, "b/cluster");
+    assert!(claim.to_string_lossy().contains("/0000000000000002-"), "{claim:?}");
+    assert_restores_alone(&site, "a", &back_up(&site, 2));
+}
+
+#[test]
 fn a_takeover_repairs_the_damaged_header_of_a_replica() {
     let site = home(&["a", "b"]);
     let point = back_up(&site, 1);

@@ -92,7 +92,7 @@ impl Directory {
         let (folder, length) = (self.folder(key), (bytes.len() as u64).next_multiple_of(BLOCK));
         let path = folder.join(hex(&key.0));
         let replaced = fs::metadata(&path).map_or(0, |old| old.len().next_multiple_of(BLOCK));
-        if !self.reserve(length.saturating_sub(replaced), now) {
+        if !self.reserve(length.saturating_sub(replaced), now) || self.bytes_max == 0 {
             return Ok(());
         }
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;

@@ -33,7 +33,7 @@ use tresor_vocabulary::ids::SessionId;
 use tresor_worker_maintenance::sweep::{
     ManifestProbe, doubt_of_former, given_up_by_former, list_of_former, points_of_former,
 };
-use tresor_worker_pipeline::control::catalogue::read_newest_whole;
+use tresor_worker_pipeline::control::catalogue::{self, read_newest, read_newest_whole};
 use tresor_worker_pipeline::damage;
 use tresor_worker_pipeline::error::cause;
 use tresor_worker_pipeline::home::{PROGRAM, now};
@@ -227,9 +227,13 @@ async fn take_over(job: &Job, vault: &JobVault) -> Result<AttemptSuccess, JobErr
     let (claimant, settle) = claimant(job, vault);
     // Remember the claim before writing it, so that the worker also withdraws a claim whose write got no response.
     let cluster = *job.own_claim.get_or_init(ClusterId::random);
-    let claim = job
-        .unless_stopped(claim::take_over(backend, &claimant, cluster, settle))
-        .await?;
+    let claiming = async {
+        Ok::<_, JobError>(match Box::pin(number_of_lost_claim(job, vault)).await? {
+            Some(lost) => claim::claim_for_site(backend, &claimant, (lost, cluster), false, settle).await?,
+            None => claim::take_over(backend, &claimant, cluster, settle).await?,
+        })
+    };
+    let claim = Box::pin(job.unless_stopped(claiming)).await?;
     // ◆ From now on the log trusts only the main store, so only its content counts. Another store may have more points, or delete by a newer
     // pack list. That store is resynced later, and its points are adopted then.
     let main = Vault::in_main(&vault.vault);
@@ -254,6 +258,22 @@ async fn take_over(job: &Job, vault: &JobVault) -> Result<AttemptSuccess, JobErr
         list: list_in_effect(catalogue, list.as_ref()),
         stores: newest.catalogue.stores,
     }))
+}
+
+/// The highest claim in the vault's other stores, if this store has lost a claim. A catalogue without its cluster's claim shows that loss.
+///
+/// The new claim must outrank it. Otherwise the former owner's claim in a replica could fence the new owner.
+async fn number_of_lost_claim(job: &Job, vault: &JobVault) -> Result<Option<u64>, JobError> {
+    let main = Vault::in_main(&vault.vault);
+    let claims = claim::list_claims(main.backend.as_ref()).await?.listed;
+    let has_claim = |cluster: ClusterId| claims.iter().any(|claim| claim.cluster == cluster);
+    if catalogue::list(&main).await?.iter().all(|id| has_claim(id.cluster)) {
+        return Ok(None);
+    }
+    let stores = read_newest(&main).await?.catalogue.stores;
+    let urls = Vec::from_iter(stores.into_iter().map(|store| store.url));
+    let answers = super::standby::survey(job, vault, &urls).await;
+    Ok(answers.iter().map(|(store, _)| store.claim).max())
 }
 
 /// Reports the vault's points to the coordinator. Returns the number of unreadable ones.
