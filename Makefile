@@ -128,7 +128,7 @@ bench-month: ## measure what a month of pgbench days stores in each vault format
 	cargo build --release --locked -p tresor -p tresor-benches --bins
 	@/usr/bin/python3 benches/month.py $(PROGRAM) "$$(scripts/disks.sh --full)/day1/db.raw" $(CACHE) 3300
 
-bench-year: ## age three disks for a year, beside the last release and restic (needs root, and three hours)
+bench-year: ## age three disks for a year, beside the last release and restic (needs root, and an hour or more for each disk)
 	@scripts/install-deps.sh build bench postgresql
 	@scripts/previous.sh 79ba9e7f year benches/year/profile.toml
 	@scripts/build-demo.sh --config benches/year/profile.toml
