@@ -52,8 +52,8 @@ fn an_explicit_interval_turns_the_scrub_of_packs_off() {
     );
 }
 
-#[test]
-fn the_scrub_reads_the_recipes_that_garbage_collection_takes_from_its_cache() {
+/// A home whose only point has a recipe that is intact in the cache, and rotten in the store.
+fn home_with_a_rotten_recipe() -> Site {
     let site = home(&["a"]);
     back_up(&site, 1);
     site.json(&["vault", "store", "set", "main", "0", "--read-every", "0d"]);
@@ -65,6 +65,20 @@ fn the_scrub_reads_the_recipes_that_garbage_collection_takes_from_its_cache() {
     bytes[frame + 40] ^= 1;
     std::fs::write(&pack, bytes).unwrap();
     site.json(&["vault", "sweep", "main", "--dry-run"]);
+    site
+}
+
+#[test]
+fn the_scrub_reads_the_newest_recipes_within_a_week() {
+    let site = home_with_a_rotten_recipe();
+    work_on(&site, 7);
+    site.says(&CHECK, 3, &["1 recovery point is damaged"]);
+}
+
+#[test]
+fn the_scrub_reads_the_recipes_that_garbage_collection_takes_from_its_cache() {
+    let site = home_with_a_rotten_recipe();
+    back_up(&site, 2);
     for day in [10, 20, 30] {
         work_on(&site, day);
     }

@@ -263,8 +263,7 @@ async fn run_all_phases(target: &Target, level: Level, options: &Options, progre
         read_selected(&mut scan).await?;
         if let Some(share) = target.scrub.filter(|_| !level.resolves() && !progress.is_stopped()) {
             // ◆ Backups and garbage collection read recipes from a cache, so only this shows that they rot.
-            let mut due = points.clone();
-            due.retain(|item, _| share.has_recipes_of(*item));
+            let due = points_to_scrub(&mut scan, share, &points).await?;
             let found = Box::pin(walk(&mut scan, &due, false, None, false)).await?;
             take(&mut scan, found, &mut references);
         }
@@ -310,6 +309,28 @@ async fn read_selected(scan: &mut Scan<'_>) -> Result<()> {
             .await?;
     }
     Ok(())
+}
+
+/// The points whose recipes are in the scrub's share.
+async fn points_to_scrub(
+    scan: &mut Scan<'_>,
+    share: ScrubShare,
+    points: &BTreeMap<ItemId, Vec<PointId>>,
+) -> Result<BTreeMap<ItemId, Vec<PointId>>> {
+    let target = scan.target;
+    let mut due = BTreeMap::new();
+    let Some(vault) = &target.vault else {
+        return Ok(due);
+    };
+    for (item, points) in points {
+        if share.has_recipes_of(*item) {
+            due.insert(*item, points.clone());
+        } else if share.has_newest_recipes_of(*item) && !scan.progress.is_stopped() {
+            let newest = scan.manifests(vault, *item, points).await?.pop();
+            due.extend(newest.map(|manifest| (*item, vec![manifest.point])));
+        }
+    }
+    Ok(due)
 }
 
 /// ◆ Only a walk of the recipes shows a wrong reference, or that a point needs a pack which no pack list has.

@@ -8,6 +8,9 @@ use tresor_vocabulary::ids::ItemId;
 use crate::ids::PackId;
 use crate::vault::names;
 
+/// Weekly, in the usual period of 28 days.
+const NEWEST_READS_IN_A_PERIOD: i64 = 4;
+
 /// The objects that fall due in an interval. All numbers are milliseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct ScrubShare {
@@ -32,7 +35,12 @@ impl ScrubShare {
 
     /// An item's points share most of their recipes, so they are read together.
     pub(super) fn has_recipes_of(self, item: ItemId) -> bool {
-        self.has_object(&format!("{}{item}/", names::POINTS))
+        self.has_object(&points_folder(item))
+    }
+
+    /// Each new point inherits the damage of the newest point's recipes, so these are read more often.
+    pub(super) fn has_newest_recipes_of(self, item: ItemId) -> bool {
+        self.is_due(&points_folder(item), self.object_period / NEWEST_READS_IN_A_PERIOD)
     }
 
     fn is_due(self, name: &str, period: i64) -> bool {
@@ -43,6 +51,10 @@ impl ScrubShare {
         let wait = (i128::from(u64::from_le_bytes(hash)) - i128::from(self.from)).checked_rem_euclid(period.into());
         wait.is_some_and(|wait| wait < self.until.saturating_sub(self.from).into())
     }
+}
+
+fn points_folder(item: ItemId) -> String {
+    format!("{}{item}/", names::POINTS)
 }
 
 #[cfg(test)]
