@@ -97,7 +97,7 @@ ROWS: list[tuple[str, Column]] = [
     ("requests for each restored GiB", Ageing.requests_per_gib),
     ("restore at 30 ms and 100 Mbit/s, s", lambda year: year.link_seconds),
     ("stored, MB", lambda year: year.nights[-1].stored / 1e6),
-    ("last month's backups: uploaded, MB", lambda year: year.backups().uploaded / 1e6),
+    ("last month's backups and daily verifies: uploaded, MB", lambda year: year.backups().uploaded / 1e6),
     ("downloaded, MB", lambda year: year.backups().downloaded / 1e6),
     ("requests", lambda year: year.backups().requests.total()),
     ("last month's garbage collection: uploaded, MB", lambda year: year.collections().uploaded / 1e6),
@@ -107,7 +107,7 @@ ROWS: list[tuple[str, Column]] = [
     ("metadata for marking, with an empty cache, kB", lambda year: year.marking.cold / 1e3),
     ("with a cache for a tenth, kB", lambda year: year.marking.with_a_tenth / 1e3),
     ("with a cache for all, kB", lambda year: year.marking.warm / 1e3),
-    ("the price of both tasks' downloads, over that of storage", Ageing.bill),
+    ("the price of all these downloads, over that of storage", Ageing.bill),
 ]
 
 
