@@ -61,17 +61,23 @@ fn main() -> Result<(), Box<dyn Error>> {
         "Rule",
         "LimitRule",
     ];
+    // Released messages have `Eq` and `Hash`, and prost omits both once a message has repeated messages. A path includes its oneofs.
+    let hashed = [
+        "ReportStoreRequest",
+        "Accounting",
+        "RecoveryRunMachine",
+        "SiteMachineReport",
+        "SiteStartPlan",
+    ];
     let in_file = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default, deny_unknown_fields)]";
     let printed = printed.map(|name| (name, "#[derive(serde::Serialize)]"));
     printed
         .into_iter()
         .chain(filed.map(|name| (name, in_file)))
+        .chain(hashed.map(|name| (name, "#[derive(Eq, Hash)]")))
         .fold(tonic_prost_build::configure(), |builder, (name, derive)| {
             builder.type_attribute(format!(".tresor.v1.{name}"), derive)
         })
-        // The released request has these traits, and prost omits them once a message has repeated messages. The path includes the oneof.
-        .type_attribute(".tresor.v1.ReportStoreRequest", "#[derive(Eq, Hash)]")
-        .type_attribute(".tresor.v1.Accounting", "#[derive(Eq, Hash)]")
         // The log and a host's notes keep this message.
         .type_attribute(
             ".tresor.v1.DevicePlan",

@@ -79,8 +79,16 @@ fn demoted_volumes(start: &Promotion<'_>, plan: &Plan, replica: Option<&Replica>
 }
 
 impl SiteHost<'_> {
-    /// Fails only if a failover begins on this host meanwhile.
-    pub async fn inspect(&self, vms: &[Vm], reader: &Arc<VaultReader>, report: &mut v1::SiteReport) -> Result<()> {
+    /// Reports what would keep the VMs from starting here. An unfinished check is a problem, too.
+    pub async fn inspect(&self, vms: &[Vm], reader: &Arc<VaultReader>, report: &mut v1::SiteReport) {
+        if let Err(error) = self.try_inspect(vms, reader, report).await {
+            report.problems.push(error.0);
+        }
+    }
+
+    /// As [`Self::inspect`], but fails if a failover begins on this host meanwhile.
+    #[doc(hidden)]
+    pub async fn try_inspect(&self, vms: &[Vm], reader: &Arc<VaultReader>, report: &mut v1::SiteReport) -> Result<()> {
         let rehearsals = Rehearsals::of(&self.config, self.worker);
         let mut needs = Needs {
             space: BTreeMap::new(),

@@ -154,7 +154,7 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
                 .extend(names.filter_map(|name| hooks::program(hook_folder(job), name).err()));
             report.memory = tresor_worker_drill::host::memory("MemAvailable").unwrap_or(0);
             if !vms.is_empty() {
-                Box::pin(host(job, work)?.inspect(vms, &reader().await?, &mut report)).await?;
+                Box::pin(host(job, work)?.try_inspect(vms, &reader().await?, &mut report)).await?;
             }
         }
         SiteOperation::Autostart { .. } => {
