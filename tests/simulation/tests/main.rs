@@ -24,7 +24,7 @@ mod real_system {
         ("LastCopy", "326661 --steps 7,8,9,10,12", "KeptPointRestores"),
         (
             "Backlog",
-            "1653176 --steps 0,1,2,3,4,5,6,7,8,10,13,14,15,16,17,19",
+            "1653176 --steps 0,1,2,3,4,5,6,7,9,10,11,12,14,15,16,17",
             "ReplicaRestores",
         ),
         (
