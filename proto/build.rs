@@ -48,6 +48,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         "TaskTraffic",
         "ItemCopies",
         "ApplyRecoveryPlanResponse",
+        "MassRestore",
+        "MassRestoreItem",
     ];
     // The entries of a configuration file are these messages.
     let filed = [

@@ -343,6 +343,30 @@ fn status_tells_what_is_protected_and_what_needs_a_person() {
 }
 
 #[test]
+fn a_restore_with_store_and_kit_reads_no_more_when_the_vault_has_more_points() {
+    let site = Site::new();
+    let (url, kit) = (site.url("home/stores/main"), site.text("kit"));
+    let mut requests = Vec::new();
+    for (round, seeds) in [0..4, 4..16].into_iter().enumerate() {
+        for seed in seeds.clone() {
+            site.json(&["backup", &site.file("web.img", noise(seed, 10_000))]);
+        }
+        // A hold has the catalogue written at once. Other changes wait for a minute.
+        site.json(&["point", "hold", "web", "--reason", "test"]);
+        site.json(&["point", "release", "web"]);
+        if round == 0 {
+            site.json(&["vault", "recovery-kit", "main", "--out", &kit]);
+        }
+        let (home, target) = (site.text(&format!("home-{round}")), site.text(&format!("{round}.img")));
+        let with_kit = ["--home", &home, "--store", &url, "--recovery-kit", &kit];
+        let restored = site.json(&[&["restore", "web", "--to", &target], &with_kit[..]].concat());
+        assert!(std::fs::read(target).unwrap() == noise(seeds.end - 1, 10_000));
+        requests.push(restored["requests"].clone());
+    }
+    assert_eq!(requests[0], requests[1]);
+}
+
+#[test]
 fn a_backup_leaves_its_numbers_for_prometheus() {
     let site = Site::new();
     let image = site.file("web.img", noise(9, 100_000));

@@ -43,11 +43,6 @@ impl Fields {
         self.get(name).parse().ok()
     }
 
-    pub(crate) fn without(&self, name: &str) -> Self {
-        let others = self.0.iter().filter(|(known, _)| known != name);
-        Self(others.cloned().collect())
-    }
-
     /// Builds the URL with one field replaced, or removed if `value` is empty. Resets paging.
     pub(crate) fn with(&self, path: &str, name: &str, value: &str) -> String {
         let others = self.0.iter().filter(|(known, _)| known != name && known != "from");

@@ -53,6 +53,18 @@ impl Clock {
         self.shown(time, form)
     }
 
+    /// Converts the local minute of a form into RFC 3339. A point within that minute counts.
+    pub(crate) fn end_of_minute(&self, text: &str) -> Option<String> {
+        let local = text
+            .parse::<jiff::civil::DateTime>()
+            .ok()?
+            .with()
+            .second(59)
+            .build()
+            .ok()?;
+        Some(self.zone.to_timestamp(local).ok()?.to_string())
+    }
+
     /// `03:12:41`, for log lines.
     pub(crate) fn second(&self, time: &str) -> String {
         self.shown(time, "%H:%M:%S")

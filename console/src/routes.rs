@@ -4,8 +4,9 @@ use futures::future::BoxFuture;
 
 use crate::ask::RequestContext;
 use crate::pages::{
-    approvals, audit, bulk, cluster, fail_over, files, find, item, item_edit, items, job, jobs, overview, plans, point,
-    policies, policy, protect, reports, restore, restore_many, settings, vault, vault_costs, vaults, worker,
+    approvals, audit, bulk, cluster, fail_over, files, find, item, item_edit, items, job, jobs, mass_restore, overview,
+    plans, point, policies, policy, protect, reports, restore, restore_many, settings, vault, vault_costs, vaults,
+    worker,
 };
 use crate::reply::{PageError, Reply};
 
@@ -70,6 +71,9 @@ pub(crate) const ROUTES: &[Route] = &[
     route!(POST "/job/limit" SetLimit job::limit),
     route!(POST "/job/retry" RetryJob job::retry),
     route!(GET "/jobs" ListJobs jobs::show),
+    route!(GET "/mass-restore" GetMassRestore mass_restore::show),
+    route!(POST "/mass-restore/cancel" CancelMassRestore mass_restore::cancel),
+    route!(POST "/mass-restore/retry" RetryMassRestore mass_restore::retry),
     route!(GET "/plan" GetRecoveryPlan plans::show),
     route!(POST "/plan/cancel" CancelRecoveryRun plans::cancel),
     route!(POST "/plan/check" CheckRecoveryPlan plans::check),

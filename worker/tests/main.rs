@@ -9,6 +9,7 @@ mod direct_qcow2;
 mod in_place;
 mod live;
 mod pipeline;
+mod resume;
 mod shared_devices;
 mod sinks;
 mod sources;

@@ -366,6 +366,24 @@ impl App {
         Ok(points)
     }
 
+    /// The points that decide what `text` names. It reads only their manifests, unless that leaves a doubt.
+    pub async fn points_for(&self, vault: &OpenVault, text: &str) -> Result<Points, CliError> {
+        let zone = TimeZone::system();
+        let is_partial = std::sync::atomic::AtomicBool::new(false);
+        let choose = |state: &[u8], listed: &std::collections::BTreeSet<_>| {
+            let needed = crate::needed_points::needed(state, listed, text, &zone);
+            is_partial.store(needed.is_some(), std::sync::atomic::Ordering::Relaxed);
+            needed.unwrap_or_default()
+        };
+        let loaded = Box::pin(home::load_chosen_points(&vault.vault, &choose)).await;
+        let points = loaded.doing(|| String::from("could not read the recovery points"))?;
+        let is_clear = points.damaged_total == 0 && resolve_point(&points.points, text, &zone).is_ok();
+        match is_partial.into_inner() && is_clear {
+            true => Ok(points),
+            false => self.points(vault).await,
+        }
+    }
+
     /// Finds the point that `text` names. Times without a zone are in this host's zone.
     pub fn resolve<'a>(&self, points: &'a Points, text: &str) -> Result<&'a KnownPoint, CliError> {
         let point = resolve_point(&points.points, text, &TimeZone::system())?;

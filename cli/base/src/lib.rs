@@ -22,6 +22,7 @@ pub mod exit;
 pub mod hint;
 pub mod metrics;
 pub mod named_points;
+mod needed_points;
 pub mod otlp;
 pub mod point_reads;
 pub mod resolve;

@@ -20,6 +20,7 @@ pub mod limit;
 pub mod login;
 pub mod machine;
 pub mod man;
+pub mod mass_restore;
 pub mod notify;
 pub mod output;
 pub mod point;

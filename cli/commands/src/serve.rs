@@ -121,7 +121,7 @@ async fn here(app: &App, node: Option<&Cluster>, args: &ServeArgs) -> Result<Ans
     let doing = || format!("could not serve {}", human::plain(&args.point));
     let vault = app.open_for_reading("serve", None).await?;
     app.secrets.stop_at_revocation(&vault);
-    let points = app.points(&vault).await?;
+    let points = app.points_for(&vault, &args.point).await?;
     let point = &app.resolve(&points, &args.point)?.manifest;
     app.point_reads.begin(&vault.vault, point.point);
     let home = &app.settings.home.value;

@@ -148,6 +148,7 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Answer, CliError> {
         Verb::Policy(verb) => Box::pin(policy::run(app, verb)).await,
         Verb::Point(verb) => Box::pin(point::run(app, verb)).await,
         Verb::Files(verb) => Box::pin(files::run(app, verb)).await,
+        Verb::MassRestore(verb) => Box::pin(tresor_cli_commands::mass_restore::run(app, verb)).await,
         Verb::Job(verb) => Box::pin(job::run(app, verb)).await,
         Verb::Export => Box::pin(apply::export(app)).await,
         Verb::Apply(args) => Box::pin(apply::apply(app, args)).await,

@@ -156,6 +156,12 @@ played! {
     delete_vault(DeleteVaultRequest) -> Job;
     add_store(AddStoreRequest) -> Store;
     set_prices(SetPricesRequest) -> Vault;
+    plan_mass_restore(MassRestoreRequest) -> MassRestore;
+    start_mass_restore(MassRestoreRequest) -> MassRestore;
+    get_mass_restore(GetMassRestoreRequest) -> MassRestore;
+    list_mass_restores(ListMassRestoresRequest) -> ListMassRestoresResponse;
+    retry_mass_restore(RetryMassRestoreRequest) -> MassRestore;
+    cancel_mass_restore(CancelMassRestoreRequest) -> MassRestore;
     set_storage_class(SetStorageClassRequest) -> Vault;
     accept_loss(AcceptLossRequest) -> Vault;
     start_backup_copy(StartBackupCopyRequest) -> Job;

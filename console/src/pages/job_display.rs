@@ -73,6 +73,14 @@ pub(super) fn place(job: &v1::Job) -> String {
     }
 }
 
+/// The badge of a state alone.
+pub(super) fn sign_of_state(state: Option<JobState>) -> StatusBadge {
+    sign(&v1::Job {
+        state: state.unwrap_or(JobState::Queued).into(),
+        ..Default::default()
+    })
+}
+
 pub(super) fn sign(job: &v1::Job) -> StatusBadge {
     let (icon, tone) = match job.state() {
         Some(JobState::Done) if job.findings > 0 => ("late", "warn"),
@@ -118,6 +126,9 @@ pub(super) fn result(job: &v1::Job, clock: &Clock) -> String {
             human::size(counts.bytes_logical),
             human::size(counts.bytes_read)
         ),
+        (Some(JobState::Running), _) if !job.retried_error.is_empty() => {
+            format!("retrying: {}", clock.sentence(&job.retried_error))
+        }
         (Some(JobState::Queued), _) if !job.why.is_empty() => {
             format!(
                 "retries at {}: {}",

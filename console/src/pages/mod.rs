@@ -14,6 +14,7 @@ pub(crate) mod items;
 pub(crate) mod job;
 mod job_display;
 pub(crate) mod jobs;
+pub(crate) mod mass_restore;
 pub(crate) mod overview;
 mod paging;
 pub(crate) mod plans;

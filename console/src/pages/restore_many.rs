@@ -1,7 +1,8 @@
-//! Bulk restore, for example after losing a host. Restores each item's newest intact point, and distributes the items over hosts.
+//! The form of a mass restore, for example after losing a host. The cluster chooses the points and spreads the items over hosts.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use askama::Template;
 use futures::future::join_all;
@@ -9,11 +10,13 @@ use futures::try_join;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
+use tresor_vocabulary::ids::{hex, random_bytes};
+use tresor_vocabulary::targets::IMAGES;
 use tresor_vocabulary::values::ItemState;
 
-use self::placement::{Target, share_out};
 use super::bulk::{AT_ONCE, Change, check_seen, chosen, digest, each, jobs_url, outcome};
 use super::items::{POLICIES, fields_of, host_of, item_url, url_of, wanted};
+use super::mass_restore::mass_restore_url;
 use super::restore::plan_view::{about, refusal};
 use super::restore::restore_form::{RestoreForm, RestoreMode, is_machine};
 use super::restore::{Host, hosts, whole_point};
@@ -22,14 +25,10 @@ use crate::frame::{Frame, Section};
 use crate::labels::{Appearance, count, item_state, many};
 use crate::reply::{PageError, Reply, page};
 
-mod placement;
-
 /// Rows that the page shows. A longer list is restored as a whole.
 const ROWS: usize = 100;
-/// Items whose targets workers inspect. Each inspection takes seconds.
-const LOOKS: usize = 8;
-/// Hosts that are probed with the first item, for compatibility and free space.
-const ASKED: usize = 8;
+/// Obstacles and warnings that the plan lists.
+const LISTED: usize = 20;
 /// Restores that are queued sequentially, so that those with the highest priority start first.
 const IN_ORDER: usize = 100;
 /// Length of the point id prefix that tells apart items with the same name.
@@ -49,8 +48,6 @@ struct BulkSelection {
 struct Row {
     id: String,
     is_older: bool,
-    /// The target host.
-    to: String,
     size: String,
     name: String,
     url: String,
@@ -72,8 +69,9 @@ struct Plan {
     part: String,
     button: String,
     is_empty: bool,
-    /// The target hosts, as values of form fields.
-    on: Vec<String>,
+    warnings: Vec<String>,
+    /// Lets the start use the answers that the workers gave for this plan.
+    preview: String,
 }
 
 #[derive(Template)]
@@ -97,8 +95,8 @@ struct Page {
 #[template(path = "restore_many_part.html")]
 struct Part {
     plan: Plan,
-    /// The id and target host of each displayed item.
-    places: Vec<(String, String)>,
+    /// The id, the target host and the point's time of each displayed item.
+    places: Vec<(String, String, String)>,
 }
 
 /// The eligible target hosts. For VMs, prefers hosts that already have VMs.
@@ -125,35 +123,72 @@ async fn able(ask: &RequestContext, needs_machines: bool) -> Result<Vec<Host>, P
 
 type Restore = Change<v1::StartRestoreRequest>;
 
-/// The targets: the host selected in the form, else the hosts of the last plan, else all eligible ones.
-fn targets(ask: &RequestContext, able: &[Host]) -> Result<Vec<Target>, PageError> {
-    let only = ask.fields.get("to");
-    let target = |name: &str| Target {
-        name: name.to_owned(),
-        free: None,
-    };
-    let known: Vec<Target> = ask.fields.all("on").filter_map(Target::read).collect();
-    match (only, known.as_slice(), able) {
-        ("", [], []) => {
-            let hint = "`tresor worker list` shows the hosts";
-            Err(PageError::refused(
-                Kind::Invalid,
-                "no other host can take jobs now",
-                hint,
-            ))
-        }
-        ("", [], able) => Ok(able.iter().map(|host| target(&host.name)).collect()),
-        ("", ..) => Ok(known),
-        (only, ..) => Ok(vec![target(only)]),
+/// The host that the form selects, or else all eligible ones.
+fn targets(ask: &RequestContext, able: &[Host]) -> Result<Vec<String>, PageError> {
+    match (ask.fields.get("to"), able) {
+        ("", []) => Err(PageError::refused(
+            Kind::Invalid,
+            "no other host can take jobs now",
+            "`tresor worker list` shows the hosts",
+        )),
+        ("", able) => Ok(able.iter().map(|host| host.name.clone()).collect()),
+        (only, _) => Ok(vec![only.to_owned()]),
     }
 }
 
-fn restores(ask: &RequestContext, items: &[v1::Item], targets: &[Target]) -> Result<Vec<Restore>, PageError> {
+fn mass_request(
+    ask: &RequestContext,
+    items: &[v1::Item],
+    hosts: &[String],
+) -> Result<v1::MassRestoreRequest, PageError> {
+    let singles = Vec::from_iter(restores(ask, items, hosts)?.into_iter().map(|restore| restore.request));
+    let above = |single: &v1::StartRestoreRequest| Some(Path::new(&single.path).parent()?.to_str()?.to_owned());
+    // By default each item goes beside its own disks, but a mass restore has one directory.
+    let mut folders = BTreeSet::from_iter(singles.iter().filter_map(above));
+    let folder = folders.pop_first().filter(|_| folders.is_empty());
+    let one = singles.into_iter().max_by_key(|single| single.machine.is_some());
+    let at = match ask.fields.get("at") {
+        "" => String::new(),
+        text => ask
+            .frame
+            .clock
+            .end_of_minute(text)
+            .ok_or_else(|| PageError::refused(Kind::Invalid, "the time has no valid date", ""))?,
+    };
+    Ok(v1::MassRestoreRequest {
+        items: items.iter().map(|item| item.id.clone()).collect(),
+        at,
+        last_clean: ask.fields.is("clean", "1"),
+        hosts: hosts.to_vec(),
+        restore: Some(v1::StartRestoreRequest {
+            point: String::new(),
+            host: String::new(),
+            path: folder.unwrap_or_else(|| IMAGES.to_owned()),
+            ..one.unwrap_or_default()
+        }),
+        preview_id: ask.fields.get("preview").to_owned(),
+        allow_disks: true,
+        ..Default::default()
+    })
+}
+
+/// Whether the cluster's coordinators are too old for a mass restore.
+fn is_unsupported(error: &PageError) -> bool {
+    matches!(
+        error,
+        PageError::Refused {
+            kind: Kind::Unsupported,
+            ..
+        }
+    )
+}
+
+/// One request for each item, with the hosts in turn.
+fn restores(ask: &RequestContext, items: &[v1::Item], hosts: &[String]) -> Result<Vec<Restore>, PageError> {
     let wish = RestoreForm::read(&ask.fields, RestoreMode::Machine)?;
-    let needs: Vec<u64> = items.iter().map(|item| item.bytes.unwrap_or(0)).collect();
     let mut taken: BTreeSet<(String, String)> = BTreeSet::new();
     let mut restores = Vec::with_capacity(items.len());
-    for (item, host) in items.iter().zip(share_out(&needs, targets)) {
+    for (item, host) in items.iter().zip(hosts.iter().cycle()) {
         let request_of = |item: &v1::Item| -> Result<v1::StartRestoreRequest, PageError> {
             let requests = wish.for_one_of_many(item).requests(&item.newest_point, item, host)?;
             let first = requests.into_iter().next();
@@ -231,11 +266,7 @@ async fn found(ask: &RequestContext) -> Result<BulkSelection, PageError> {
     })
 }
 
-fn places(restores: &[Restore]) -> Vec<String> {
-    restores.iter().map(|restore| restore.request.host.clone()).collect()
-}
-
-fn sketch(restores: &[Restore], targets: &[Target], plans: Option<&[v1::RestorePlan]>) -> Plan {
+fn sketch(restores: &[Restore]) -> Plan {
     if restores.is_empty() {
         return Plan {
             then: String::from("There is no recovery point to restore."),
@@ -254,7 +285,7 @@ fn sketch(restores: &[Restore], targets: &[Target], plans: Option<&[v1::RestoreP
         [only] => format!("on {only}"),
         several => format!("on {}", many(several.len() as u64, "host")),
     };
-    let mut plan = Plan {
+    Plan {
         writes: match machines.len() {
             0 => format!("New files {on}"),
             machines => format!("{} {on}, each with its own disks", many(machines as u64, "new VM")),
@@ -264,40 +295,40 @@ fn sketch(restores: &[Restore], targets: &[Target], plans: Option<&[v1::RestoreP
             false => String::from("No VM is started. Make sure that the original VMs are off before you start one."),
         },
         button: format!("Restore {}", many(all as u64, "item")),
-        on: targets.iter().map(Target::text).collect(),
         ..Plan::default()
-    };
-    let Some(plans) = plans.filter(|plans| !plans.is_empty()) else {
-        return plan;
-    };
-    plan.is_looked = true;
-    let looked = plans.len();
-    let bytes: u64 = plans
-        .iter()
-        .flat_map(|plan| &plan.disks)
-        .map(|disk| disk.bytes_fetched)
-        .sum();
-    let mut busy: BTreeMap<&str, u64> = BTreeMap::new();
-    for (restore, known) in restores.iter().zip(plans) {
-        *busy.entry(restore.request.host.as_str()).or_default() += known.seconds;
-        if !known.refused.is_empty() {
-            plan.refused.push((restore.name.clone(), known.refused.clone()));
-        }
     }
-    if bytes > 0 {
-        plan.reads = human::size(bytes);
+}
+
+/// Adds what the workers have found out.
+fn checked(sketch: Plan, preview: v1::MassRestore) -> Plan {
+    let all = preview.items.len() as u64;
+    let obstacles = preview.items.into_iter().filter(|item| !item.why.is_empty());
+    let mut warnings = preview.warnings;
+    let unlisted = warnings.len().saturating_sub(LISTED) as u64 + preview.failed.saturating_sub(LISTED as u64);
+    warnings.truncate(LISTED);
+    warnings.extend((unlisted > 0).then(|| format!("{} more warnings and obstacles are not listed.", count(unlisted))));
+    Plan {
+        is_looked: true,
+        reads: Some(preview.bytes_fetched)
+            .filter(|bytes| *bytes > 0)
+            .map(human::size)
+            .unwrap_or_default(),
+        takes: Some(preview.seconds)
+            .filter(|seconds| *seconds > 0)
+            .map(about)
+            .unwrap_or_default(),
+        refused: obstacles.take(LISTED).map(|item| (item.name, item.why)).collect(),
+        part: match preview.unchecked {
+            0 => String::new(),
+            unchecked => format!(
+                "Workers checked {} of {}. The others may still be refused.",
+                count(all.saturating_sub(unchecked)),
+                count(all)
+            ),
+        },
+        warnings,
+        ..sketch
     }
-    if looked < all {
-        plan.part = format!(
-            "Workers checked {looked} of {}. The others may still be refused.",
-            count(all as u64)
-        );
-    }
-    let longest = busy.values().max().copied().unwrap_or(0);
-    if longest > 0 {
-        plan.takes = about(longest.saturating_mul(all as u64) / looked as u64);
-    }
-    plan
 }
 
 pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
@@ -308,28 +339,20 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let has_machines = items.iter().any(is_machine);
     let hosts = able(&ask, has_machines).await?;
     let clock = &ask.frame.clock;
-    let found = targets(&ask, &hosts).and_then(|targets| {
-        let restores = restores(&ask, &items, &targets)?;
-        Ok((targets, restores))
-    });
-    let (plan, places) = match found {
-        Ok((targets, restores)) => (sketch(&restores, &targets, None), places(&restores)),
-        Err(trouble) => {
-            let nothing = Plan {
-                refused: vec![(String::from("All"), refusal(trouble)?.refused)],
-                is_empty: true,
-                button: String::from("Restore"),
-                ..Plan::default()
-            };
-            (nothing, Vec::new())
-        }
+    let plan = match targets(&ask, &hosts).and_then(|targets| restores(&ask, &items, &targets)) {
+        Ok(restores) => sketch(&restores),
+        Err(trouble) => Plan {
+            refused: vec![(String::from("All"), refusal(trouble)?.refused)],
+            is_empty: true,
+            button: String::from("Restore"),
+            ..Plan::default()
+        },
     };
-    let row = |(at, item): (usize, &v1::Item)| {
+    let row = |item: &v1::Item| {
         let spec = item.spec.clone().unwrap_or_default();
         Row {
             id: item.id.clone(),
             is_older: older.contains(&item.id),
-            to: places.get(at).cloned().unwrap_or_default(),
             size: item.bytes.map(human::size).unwrap_or_default(),
             url: item_url(&spec),
             name: spec.name,
@@ -364,7 +387,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         from,
         back: url_of(&request),
         fields,
-        rows: items.iter().enumerate().take(ROWS).map(row).collect(),
+        rows: items.iter().take(ROWS).map(row).collect(),
         more: is_long.then(|| count((items.len() - ROWS) as u64)),
         missing,
         has_machines,
@@ -374,36 +397,8 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     })
 }
 
-/// The hosts that accept the first item, with their free space. If none does, returns all, so that their workers report why.
-async fn asked(ask: &RequestContext, items: &[v1::Item], able: &[Host]) -> Result<Vec<Target>, PageError> {
-    let all = targets(ask, able)?;
-    let all = all.into_iter().map(|target| Target { free: None, ..target });
-    let all: Vec<Target> = all.take(ASKED).collect();
-    if all.len() < 2 || items.is_empty() {
-        return Ok(all);
-    }
-    let mut looks = Vec::with_capacity(all.len());
-    for target in &all {
-        let first = restores(ask, &items[..1], std::slice::from_ref(target))?;
-        looks.extend(first.into_iter().map(|restore| ask.api.plan_restore(restore.request)));
-    }
-    let mut willing = Vec::new();
-    for (target, answer) in all.iter().zip(join_all(looks).await) {
-        let plan = answer.or_else(refusal)?;
-        if plan.refused.is_empty() {
-            willing.push(Target {
-                free: plan.disks.iter().filter_map(|disk| disk.bytes_free).min(),
-                ..target.clone()
-            });
-        }
-    }
-    Ok(if willing.is_empty() { all } else { willing })
-}
-
 /// Renders the plan as a page fragment.
-pub(crate) async fn plan(mut ask: RequestContext) -> Result<Reply, PageError> {
-    // Drop the previous plan's targets, so that they are probed again.
-    ask.fields = ask.fields.without("on");
+pub(crate) async fn plan(ask: RequestContext) -> Result<Reply, PageError> {
     let items = match found(&ask).await {
         Err(PageError::Refused { message, .. }) => {
             let plan = Plan {
@@ -418,34 +413,70 @@ pub(crate) async fn plan(mut ask: RequestContext) -> Result<Reply, PageError> {
         found => found?.items,
     };
     let able = able(&ask, items.iter().any(is_machine)).await?;
-    let targets = asked(&ask, &items, &able).await?;
-    let restores = restores(&ask, &items, &targets)?;
-    let looks: Vec<_> = restores
-        .iter()
-        .take(LOOKS)
-        .map(|restore| ask.api.plan_restore(restore.request.clone()))
-        .collect();
-    let plans = join_all(looks).await.into_iter().map(|plan| plan.or_else(refusal));
-    let plans = plans.collect::<Result<Vec<_>, PageError>>()?;
-    let ids = items.iter().take(ROWS).map(|item| item.id.clone());
-    page(&Part {
-        plan: sketch(&restores, &targets, Some(&plans)),
-        places: ids.zip(places(&restores)).collect(),
-    })
+    let targets = targets(&ask, &able)?;
+    let mut plan = sketch(&restores(&ask, &items, &targets)?);
+    let mut places = Vec::new();
+    if items.is_empty() {
+        return page(&Part { plan, places });
+    }
+    // Each plan asks the workers anew.
+    plan.preview = hex(&random_bytes::<8>());
+    let request = v1::MassRestoreRequest {
+        preview_id: plan.preview.clone(),
+        ..mass_request(&ask, &items, &targets)?
+    };
+    match ask.api.plan_mass_restore(request).await {
+        Ok(preview) => {
+            let shown = BTreeSet::from_iter(items.iter().take(ROWS).map(|item| &item.id));
+            let rows = preview.items.iter().filter(|item| shown.contains(&item.item_id));
+            places.extend(rows.map(|item| {
+                (
+                    item.item_id.clone(),
+                    item.host.clone(),
+                    ask.frame.clock.short(&item.time),
+                )
+            }));
+            plan = checked(plan, preview);
+        }
+        Err(error) => {
+            plan.is_looked = true;
+            plan.refused.push(match is_unsupported(&error) {
+                true => (
+                    String::from("Not checked"),
+                    String::from("A preview needs upgraded coordinators. Each restore checks its own target."),
+                ),
+                false => (String::from("All"), refusal(error)?.refused),
+            });
+        }
+    }
+    page(&Part { plan, places })
 }
 
 pub(crate) async fn start(ask: RequestContext) -> Result<Reply, PageError> {
     let BulkSelection { items, missing, .. } = found(&ask).await?;
     check_seen(&ask, items.iter().map(|item| item.id.as_str()))?;
     let able = able(&ask, items.iter().any(is_machine)).await?;
-    let mut changes = restores(&ask, &items, &targets(&ask, &able)?)?;
-    let key = ask.key()?;
-    for (item, change) in items.iter().zip(&mut changes) {
-        change.request.idempotency_key = key_for(&key, &item.id);
-    }
-    if changes.is_empty() {
+    let targets = targets(&ask, &able)?;
+    if items.is_empty() {
         let why = format!("{} has no recovery point", missing.join(", "));
         return Err(PageError::refused(Kind::Invalid, why, "select others"));
+    }
+    let request = v1::MassRestoreRequest {
+        idempotency_key: ask.key()?,
+        ..mass_request(&ask, &items, &targets)?
+    };
+    let wants_newest = request.at.is_empty() && !request.last_clean;
+    match ask.api.start_mass_restore(request).await {
+        Err(error) if wants_newest && is_unsupported(&error) => start_singly(ask, &items, &targets).await,
+        started => Ok(Reply::Go(mass_restore_url(started?.id))),
+    }
+}
+
+/// Starts one job for each item, in a cluster that has no mass restores yet.
+async fn start_singly(ask: RequestContext, items: &[v1::Item], hosts: &[String]) -> Result<Reply, PageError> {
+    let (mut changes, key) = (restores(&ask, items, hosts)?, ask.key()?);
+    for (item, change) in items.iter().zip(&mut changes) {
+        change.request.idempotency_key = key_for(&key, &item.id);
     }
     let rest = changes.split_off(changes.len().min(IN_ORDER));
     let make = |request| ask.api.start_restore(request);

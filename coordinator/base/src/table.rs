@@ -69,6 +69,26 @@ impl RowKey for (tresor_vocabulary::ids::JobId, u64) {
     }
 }
 
+impl RowKey for (tresor_vocabulary::ids::VaultId, tresor_vocabulary::ids::ItemId) {
+    fn to_bytes(&self) -> Vec<u8> {
+        [self.0.to_bytes(), self.1.to_bytes()].concat()
+    }
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (vault, item) = bytes.split_at_checked(16)?;
+        Some((RowKey::from_bytes(vault)?, RowKey::from_bytes(item)?))
+    }
+}
+
+impl RowKey for (u64, u64) {
+    fn to_bytes(&self) -> Vec<u8> {
+        [self.0.to_be_bytes(), self.1.to_be_bytes()].concat()
+    }
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (first, second) = bytes.split_at_checked(8)?;
+        Some((RowKey::from_bytes(first)?, RowKey::from_bytes(second)?))
+    }
+}
+
 impl RowKey for String {
     fn to_bytes(&self) -> Vec<u8> {
         self.as_bytes().to_vec()

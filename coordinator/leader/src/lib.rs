@@ -59,6 +59,8 @@ pub mod inventory;
 pub mod key_access;
 pub mod limits;
 pub mod locks;
+#[doc(hidden)]
+pub mod mass_restores;
 pub mod pass;
 pub mod placement;
 pub mod plans;
@@ -76,6 +78,8 @@ pub mod sites;
 pub mod slots;
 #[doc(hidden)]
 pub mod sources;
+#[doc(hidden)]
+pub mod stalls;
 pub mod sweeps;
 pub mod timing;
 pub mod unfinished;

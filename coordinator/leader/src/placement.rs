@@ -2,6 +2,7 @@
 //!
 //! Eligible jobs rank by: a user waiting for the data (as in a restore), priority, fewest running jobs in the vault, fewest under the
 //! item's policy, longest wait, and job id. So one vault with ten thousand queued items does not starve the others.
+//! A restore from a vault whose store has just stalled a job goes after other restores (`stalls`).
 //! Backups wait some seconds if the index slots are about to get owners (`index_warmup`).
 
 #[doc(hidden)]
@@ -447,7 +448,7 @@ fn limited(state: &State, plans: &Plans, worker: WorkerId, job: &Job, now: Time)
 }
 
 /// The sort key of jobs: the urgency of their kind, their earliest start, and their id.
-type Rank = ((Reverse<Urgency>, u64, u64), Time, JobId);
+type Rank = ((Reverse<bool>, Reverse<Urgency>, u64, u64), Time, JobId);
 
 /// Why a worker cannot begin a detached job now. A user waits for such a job, so it ignores permits and concurrency limits.
 pub(crate) fn unfit_apart(
@@ -542,7 +543,13 @@ pub fn choose(
     for place in &places {
         for (kind, line) in state.waiting_at(place) {
             let in_vault = state.running_in(kind.vault);
-            let urgency = (kind.urgency, in_vault, state.running_under(kind.policy));
+            let goes_first = kind.urgency.0.is_awaited && !presence.stalled.has(kind.vault, now_ms);
+            let urgency = (
+                Reverse(goes_first),
+                kind.urgency,
+                in_vault,
+                state.running_under(kind.policy),
+            );
             if kind.is_detached
                 || kind.is_maintenance && !takes_maintenance
                 || kind.batch_of.is_some() && !(takes_batch && batches::vault_has_room(state, kind.vault))

@@ -52,6 +52,8 @@ pub struct JobProgress {
     pub served: Vec<v1::ServedDisk>,
     /// The rate of the current phase, as the leader has measured it; 0 if unknown.
     pub bytes_per_second: u64,
+    /// The latest error after which the job has repeated a request to a store; empty: none.
+    pub retried_error: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,6 +63,8 @@ struct LeaseTimer {
     progress: JobProgress,
     /// The time and the bytes done at the first heartbeat of the current phase. An attempt that resumes earlier work begins above zero.
     phase_began: Option<(u64, u64)>,
+    /// The last heartbeat that showed progress.
+    moved_at: u64,
 }
 
 impl LeaseTimer {
@@ -78,7 +82,12 @@ impl LeaseTimer {
         let rate = (said.bytes_done - done)
             .saturating_mul(1000)
             .checked_div(now.saturating_sub(at));
+        let unmoved = same_phase.filter(|before| {
+            let known = &before.progress;
+            (&known.stage, known.bytes_done, known.bytes_stored) == (&said.stage, said.bytes_done, said.bytes_stored)
+        });
         Self {
+            moved_at: unmoved.map_or(now, |before| before.moved_at),
             epoch: lease.epoch,
             until: now + lease_ms,
             progress: JobProgress {
@@ -162,6 +171,7 @@ pub struct Presence {
     pub(crate) scans: super::sites::Scans,
     /// Disks left by interrupted in-place restores.
     pub unfinished: Unfinished,
+    pub(crate) stalled: super::stalls::StalledVaults,
     /// Each worker's features, with the incarnation that reported them.
     skills: BTreeMap<WorkerId, ([u8; 16], Capabilities)>,
     /// Workers whose last heartbeat shows that they cannot check stores.
@@ -538,6 +548,7 @@ impl Presence {
                         until: now + self.timing.lease_ms,
                         progress: JobProgress::default(),
                         phase_began: None,
+                        moved_at: now,
                     }
                 }
             };
@@ -618,5 +629,14 @@ impl Presence {
 
     pub fn progress(&self, job: JobId) -> Option<&JobProgress> {
         self.leases.get(&job).map(|held| &held.progress)
+    }
+
+    /// Whether a running job only repeats failed requests to a store.
+    pub(crate) fn has_stalled(&self, job: JobId, now: u64) -> bool {
+        let failing = self
+            .leases
+            .get(&job)
+            .filter(|held| !held.progress.retried_error.is_empty());
+        failing.is_some_and(|held| now >= held.moved_at + super::stalls::STALLED_MS)
     }
 }

@@ -232,7 +232,8 @@ fn is_due(state: &State, presence: &Presence, (id, row): (VaultId, &Sweep), (now
     let mut purges = state.forgotten().range(row.known..);
     let has_given_up = state.given_up_in(id) > 0 || purges.any(|(_, purge)| purge.vault == id);
     let is_unfinished = row.failures > 0 || !row.strikes.is_empty() || awaits_new_list(state, id);
-    if !has_given_up && !is_unfinished && !is_short && !has_many_packs(state, (id, row), now) {
+    let has_garbage = has_given_up || state.has_packs_to_give_up(id, now);
+    if !has_garbage && !is_unfinished && !is_short && !has_many_packs(state, (id, row), now) {
         return false;
     }
     let Some(ran) = row.ran else {

@@ -1,4 +1,5 @@
-//! Disks that in-place restores left unfinished, as workers report them. Only the leader keeps this, in memory, and heartbeats refill it.
+//! The unfinished disks and the partial files of interrupted restores, as workers report them.
+//! Only the leader keeps this, in memory, and heartbeats refill it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -33,18 +34,28 @@ impl UnfinishedDisk {
     fn is_at(&self, path: &str) -> bool {
         Path::new(&self.path).starts_with(path)
     }
+}
 
-    /// Whether a queued or running restore on a host writes this disk.
-    fn is_awaited(&self, state: &State, host: &str) -> bool {
-        let mut places = Path::new(&self.path).ancestors().filter_map(Path::to_str);
-        places.any(|place| state.open_restore(host, place).is_some())
-    }
+/// Whether a queued or running restore on a host writes the disk at `path`.
+fn is_awaited(state: &State, host: &str, path: &str) -> bool {
+    let mut places = Path::new(path).ancestors().filter_map(Path::to_str);
+    places.any(|place| state.open_restore(host, place).is_some())
+}
+
+/// A file that the next restore to `target` continues.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartialFile {
+    pub path: String,
+    pub target: String,
+    pub bytes: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Unfinished {
     /// In an `Arc`, because the whole struct is cloned for every pass.
     of: BTreeMap<WorkerId, Arc<[UnfinishedDisk]>>,
+    partial: BTreeMap<WorkerId, Arc<[PartialFile]>>,
 }
 
 impl Unfinished {
@@ -61,13 +72,33 @@ impl Unfinished {
         };
     }
 
+    /// Replaces a worker's list of partial files.
+    #[doc(hidden)]
+    pub fn note_partial_files(&mut self, worker: WorkerId, files: Vec<PartialFile>) {
+        match files.is_empty() {
+            true => self.partial.remove(&worker),
+            false => self.partial.insert(worker, files.into()),
+        };
+    }
+
+    /// The partial files that no open job will continue, each with the name of its worker.
+    #[doc(hidden)]
+    pub fn partial_files<'s>(&'s self, state: &'s State) -> impl Iterator<Item = (&'s str, &'s PartialFile)> {
+        let hosts = self.partial.iter().filter_map(|(id, files)| {
+            let worker = state.workers().get(id).filter(|worker| !worker.removed)?;
+            Some((worker.name.as_str(), files))
+        });
+        let files = hosts.flat_map(|(host, files)| files.iter().map(move |file| (host, file)));
+        files.filter(|(host, file)| !is_awaited(state, host, &file.target))
+    }
+
     /// Disks that no open job will finish, by the names of their workers.
     pub fn left<'s>(&'s self, state: &'s State) -> impl Iterator<Item = (&'s str, Vec<&'s UnfinishedDisk>)> {
         let told = state
             .workers_by_name()
             .filter_map(move |(name, id)| Some((name, self.of.get(&id)?)));
         told.map(move |(name, disks)| {
-            let left = disks.iter().filter(|disk| !disk.is_awaited(state, name));
+            let left = disks.iter().filter(|disk| !is_awaited(state, name, &disk.path));
             (name, left.collect())
         })
     }

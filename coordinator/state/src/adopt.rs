@@ -50,7 +50,7 @@ impl State {
         for &id in points {
             let row = self.points.get(&id).filter(|row| self.vault_of(row) == Some(vault));
             // A job that pins the point runs under an earlier claim, and will be refused.
-            let Some(item) = row.map(|row| row.item).filter(|_| !self.is_pinned(id)) else {
+            let Some(item) = row.map(|row| row.item).filter(|_| !self.is_pinned_by_job(id)) else {
                 continue;
             };
             self.drop_point(id);

@@ -11,6 +11,8 @@ use tresor_proto::stored_texts;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId, WorkerId};
 use tresor_vocabulary::values::AuditAction;
 
+use super::mass_restores::MassChange;
+
 use super::command::{Command, ItemSpec, StoreChange, StoreFinding, SweepKind, Work};
 use super::differences::{differences, of_item, of_limit, of_policy};
 use super::entry::{Actor, Entry};
@@ -60,6 +62,8 @@ impl AuditDescription {
             Command::Enqueue(job) if matches!(job.work, Work::Drill(_)) => false,
             Command::Enqueue(job) => job.work.restore().is_some() || job.work.is_detached(),
             Command::Extended(_, Extension::FoundBy(_) | Extension::Disks(_)) => false,
+            Command::MassRestore(MassChange::QueueNext(id)) if state.mass_items_without_job(*id) == 0 => return None,
+            Command::MassRestore(_) => true,
             // Also when an auto-protection rule did it.
             Command::ProtectMachine { .. } | Command::Extended(..) => true,
             // Changes to a vault's stores are audited even if the cluster made them.
@@ -434,6 +438,7 @@ pub(super) fn describe(state: &State, command: &Command) -> (AuditAction, String
                 format!("{store}: {prices}{}", budget.unwrap_or_default()),
             )
         }
+        Command::MassRestore(change) => state.describe_mass_change(change),
         Command::AcceptRisk { vault, risk } => risk.audit_entry(state, *vault),
         Command::Divide { job, .. } => (AuditAction::DivideJob, format!("job {job}")),
         Command::NoteCopied { job, .. } => (AuditAction::NoteCopied, format!("job {job}")),

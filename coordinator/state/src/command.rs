@@ -529,6 +529,8 @@ pub enum Command {
         store: u16,
         pricing: Option<super::tagged::Tagged<super::costs::StorePricing>>,
     },
+    #[doc(hidden)]
+    MassRestore(super::mass_restores::MassChange),
 }
 
 impl Command {
@@ -583,7 +585,8 @@ impl Command {
                 Observation::ProtocolLevel(..)
                 | Observation::Unaccounted(..)
                 | Observation::StartPlans(..)
-                | Observation::Traffic(..),
+                | Observation::Traffic(..)
+                | Observation::Progress(..),
             )
             | Self::Extended(_, Extension::FoundBy(_) | Extension::Disks(_))
             | Self::NoteStore {

@@ -265,6 +265,8 @@ impl State {
             C::SetStorageClass { .. } => whole(true),
             // Prices only delay the freeing of space.
             C::SetPrices { .. } => whole(false),
+            // A single restore needs no approval either.
+            C::MassRestore(_) => whole(false),
             // A waiver has an effect only with a removal or a move, which need their own approval.
             C::AcceptRisk { risk, .. } => whole(*risk == crate::integrity::Risk::Loss),
             // After the removal of a store, the quorum follows the stores that are left.

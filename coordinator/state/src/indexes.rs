@@ -51,6 +51,7 @@ pub(super) struct SecondaryIndexes {
     pub(super) open_in: BTreeMap<VaultId, u64>,
     pub(super) leases_of: BTreeMap<WorkerId, BTreeSet<JobId>>,
     pub(super) queue: Queue,
+    pub(super) mass: super::mass_restores::MassIndexes,
     /// Each vault's items, including unprotected ones that still have points.
     pub(super) all_items_of: BTreeSet<(VaultId, ItemId)>,
     /// How many items of a vault are protected.
@@ -137,6 +138,9 @@ impl SecondaryIndexes {
             for &point in &session.pins {
                 views.note_pin(Comes, point);
             }
+        }
+        for (&key, item) in state.mass_items.iter() {
+            views.mass.note(Comes, key, item);
         }
         for (&number, answer) in state.answers.iter() {
             views.answers.insert((answer.key, answer.kind), number);
@@ -262,7 +266,7 @@ pub(super) enum Change {
     Goes,
 }
 
-fn put<T: Ord>(set: &mut BTreeSet<T>, element: T, change: Change) {
+pub(super) fn put<T: Ord>(set: &mut BTreeSet<T>, element: T, change: Change) {
     match change {
         Comes => set.insert(element),
         Goes => set.remove(&element),
@@ -541,8 +545,12 @@ impl State {
         self.views.items_under.get(&policy).copied().unwrap_or(0)
     }
 
-    /// Whether an open session or a detached job pins a point.
+    /// Whether an open session, a detached job or a mass restore pins a point.
     pub fn is_pinned(&self, point: PointId) -> bool {
+        self.is_pinned_by_job(point) || self.views.mass.pins(point)
+    }
+
+    pub(super) fn is_pinned_by_job(&self, point: PointId) -> bool {
         self.views.pins.contains_key(&point)
     }
 }

@@ -213,6 +213,7 @@ impl State {
         self.limits.remove(&LimitSubject::Job(id));
         self.end_division(id);
         self.end_copy(id, state);
+        self.end_mass_items(id);
         for _ in 0..self.views.ended.len().saturating_sub(ENDED_JOBS_MAX).min(2) {
             if let Some(&(_, oldest)) = self.views.ended.first() {
                 self.forget_job(oldest);

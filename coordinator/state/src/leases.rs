@@ -408,6 +408,9 @@ impl State {
         point: &CommittedPoint,
     ) {
         self.enter_committed(item, keep_until, started, point);
+        if let Some(row) = self.items.get(&item) {
+            self.unfinished_backups.remove(&(row.spec.vault, item));
+        }
         let now = self.clock.now;
         self.items.change(&item, |item| {
             item.last_success = Some(now);

@@ -26,7 +26,7 @@
 //! | 14 | site recovery |
 //! | 15 | key slots, providers, object locks, approvals, the ransomware signal, tenants, old values in the audit trail |
 //! | 16 | the locations of VMs, the hosts of workers, the owners of holds and of restored machines, the history of the clock, inherited protections, ephemeral workers, backups beside maintenance, the preflight of recovery plans, backup copies, storage classes, excluded disks, offers to tenants |
-//! | 17 | damage tables, scrubs, points that a takeover has missed, the protocol levels of workers, the prices and traffic of stores |
+//! | 17 | damage tables, scrubs, points that a takeover has missed, the protocol levels of workers, the prices and traffic of stores, unfinished backups, mass restores |
 //!
 //! The first store check raises the log to version 12, once all coordinators know it.
 //!
@@ -98,6 +98,8 @@ pub mod locations;
 pub mod locks;
 pub mod logs;
 pub mod machines;
+#[doc(hidden)]
+pub mod mass_restores;
 mod nodes;
 pub mod observations;
 mod outcome;
@@ -138,6 +140,8 @@ mod tables;
 pub mod tagged;
 mod tokens;
 pub mod trial;
+#[doc(hidden)]
+pub mod unfinished_backups;
 mod vaults;
 pub mod verify_results;
 pub mod work;
@@ -336,6 +340,10 @@ pub struct State {
     prices: Table<VaultId, Tagged<costs::VaultPricing>>,
     /// By vault and day.
     traffic: Table<(VaultId, u64), Tagged<costs::VaultTraffic>>,
+    unfinished_backups: Table<(VaultId, ItemId), Tagged<unfinished_backups::UnfinishedBackup>>,
+    mass_restores: Table<u64, Tagged<mass_restores::MassRestore>>,
+    /// By the mass restore, and the item's number in it.
+    mass_items: Table<(u64, u64), Tagged<mass_restores::MassItem>>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -363,7 +371,7 @@ macro_rules! with_tables {
             (69, exclusions) (70, rule_options) (71, channel_owners)
             (72, damage) (73, integrity) (74, unaccounted) (75, protocol_levels)
             (76, former_points) (77, former_vaults) (78, disk_records) (79, start_plans)
-            (80, prices) (81, traffic))
+            (80, prices) (81, traffic) (82, unfinished_backups) (83, mass_restores) (84, mass_items))
     };
 }
 
@@ -616,6 +624,7 @@ impl State {
             Command::SetPrices { vault, store, pricing } => {
                 self.set_prices(*vault, *store, pricing.as_deref().copied())
             }
+            Command::MassRestore(change) => self.change_mass_restore(index, actor, change),
             Command::AcceptRisk { vault, risk } => self.accept_risk(*vault, *risk),
             Command::Observe(observation) => self.record(observation),
             Command::LocateItem { item, worker } => self.locate_item(*item, worker),

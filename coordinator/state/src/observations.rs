@@ -4,11 +4,12 @@
 
 use std::collections::BTreeSet;
 
+use crate::unfinished_backups::AttemptProgress;
 use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::{BATCH_MAX, check_batch, check_count, check_line};
 use tresor_coordinator_site::SiteObservation;
-use tresor_vocabulary::ids::{ItemId, MachineId, PointId, VaultId, WorkerId};
+use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MachineId, PointId, VaultId, WorkerId};
 use tresor_vocabulary::provider::machine_id;
 
 use super::access::Scope;
@@ -50,6 +51,9 @@ pub enum Observation {
     StartPlans(VaultId, Vec<(ItemId, Tagged<StartPlan>)>),
     /// What workers have sent to a vault's stores, and read from them, since the last such entry.
     Traffic(VaultId, Tagged<VaultTraffic>),
+    /// How far a running backup or backup copy has come.
+    #[doc(hidden)]
+    Progress(JobId, Epoch, Tagged<AttemptProgress>),
 }
 
 /// A host as a worker reports it. An id that the worker does not know is empty.
@@ -133,6 +137,7 @@ impl State {
             Observation::Unaccounted(vault, found) => return self.note_unaccounted(*vault, found),
             Observation::StartPlans(vault, plans) => return self.note_start_plans(*vault, plans),
             Observation::Traffic(vault, traffic) => return self.note_traffic(*vault, traffic),
+            Observation::Progress(job, epoch, progress) => return self.note_progress(*job, *epoch, progress.0),
             Observation::WorkerHost(worker, host) => {
                 let mut row = self.checked_hosts(*worker, host)?;
                 row.host = Some(host.clone());

@@ -103,6 +103,11 @@ impl State {
             self.clock_events.clear();
         }
         let jobs = self.end_jobs_of_lost();
+        // The lost cluster may have taken them further. Its sessions have the name of another cluster, too.
+        for id in Vec::from_iter(self.mass_restores.iter().map(|(id, _)| *id)) {
+            self.forget_mass_restore(id);
+        }
+        self.unfinished_backups.clear();
         self.drop_sweeps_of_lost();
         self.drop_stores_of_lost();
         // Job logs are on the old coordinator's disk, and are not copied.

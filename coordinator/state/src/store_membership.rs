@@ -306,9 +306,9 @@ impl State {
             return Err(Refusal::held(why));
         }
         match short.iter().find(|point| self.is_pinned(**point)) {
-            Some(point) => Err(Refusal::held(format!(
-                "a job uses point {point}, which only this store has; wait, or cancel it"
-            ))),
+            Some(point) => Err(Refusal::held(self.mass_pin_text(*point).unwrap_or_else(|| {
+                format!("a job uses point {point}, which only this store has; wait, or cancel it")
+            }))),
             None => Ok(short),
         }
     }

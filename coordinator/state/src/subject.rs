@@ -21,6 +21,8 @@ pub enum Subject {
     Job(JobId),
     Worker(WorkerId),
     Token(TokenId),
+    #[doc(hidden)]
+    MassRestore(u64),
 }
 
 impl Subject {
@@ -84,6 +86,7 @@ impl Subject {
             }
             Command::CreateApiToken(spec) | Command::Access(AccessChange::Token(spec, _)) => Self::Token(spec.token),
             Command::CreateJoinToken(spec) => Self::Token(spec.token),
+            Command::MassRestore(change) => change.of().or(made).map_or(Self::Other, Self::MassRestore),
             Command::RevokeToken { token } => Self::Token(*token),
             Command::StartVisit(spec) => Self::Token(spec.visit),
             Command::EndVisit { visit } => Self::Token(*visit),

@@ -131,6 +131,7 @@ impl State {
     }
 
     fn enter_cycle(&mut self, index: u64, id: VaultId, spec: &SweepSpec) {
+        self.give_unfinished_up(id, spec);
         let marks = self.sweeps.get(&id).and_then(|row| row.marks.clone());
         let cycle = SweepRun {
             begin: index,
@@ -438,7 +439,10 @@ impl State {
             self.check_not_locked(*point)?;
             // ◆ As in [`Self::give_up_points`].
             if self.is_pinned(*point) {
-                return Err(Refusal::held(format!("a job uses point {point}; wait, or cancel it")));
+                return Err(Refusal::held(
+                    self.mass_pin_text(*point)
+                        .unwrap_or_else(|| format!("a job uses point {point}; wait, or cancel it")),
+                ));
             }
         }
         let all = self.given_up.len() + points.len();

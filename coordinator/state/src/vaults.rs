@@ -238,6 +238,7 @@ impl State {
         self.quotas.remove(&id);
         self.storage_classes.remove(&id);
         self.forget_costs(id);
+        self.keep_unfinished(id, |_| false);
         self.forget_writer_rows(id);
         Ok(Reply::Done)
     }

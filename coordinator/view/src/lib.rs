@@ -49,6 +49,8 @@ pub mod intruder;
 pub mod keys;
 pub mod limits;
 pub mod machine;
+#[doc(hidden)]
+pub mod mass_restore;
 pub mod metrics;
 pub mod own_target;
 pub mod plan_file;

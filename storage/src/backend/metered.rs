@@ -25,6 +25,8 @@ pub(super) struct Counts {
     pub(super) lifecycle: Lifecycle,
     /// The newest `Date` header, and when it arrived.
     pub(super) date: Option<(StoreTime, Instant)>,
+    /// The latest error after which a request was repeated, and when it came.
+    pub(super) retried: Option<(tokio::time::Instant, String)>,
 }
 
 /// A bucket's versioning and lifecycle rules, as its response headers show them.
@@ -155,6 +157,12 @@ impl Counters {
             http::Method::PUT => traffic.puts += 1,
             _ => traffic.deletes += 1,
         }
+    }
+
+    /// The latest error after which a request was repeated, and when it came.
+    #[doc(hidden)]
+    pub fn retried_error(&self) -> Option<(tokio::time::Instant, String)> {
+        self.now().retried.clone()
     }
 
     /// How long requests took.

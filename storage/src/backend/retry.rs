@@ -150,6 +150,9 @@ impl RetryState<'_> {
         };
         tracing::debug!(attempt = self.attempt, wait_ms = wait.as_millis() as u64, error = %chain(&error), "repeating a request to the store");
         self.of.tell(idle, &error);
+        if let Some(counters) = &self.of.counters {
+            counters.now().retried = Some((tokio::time::Instant::now(), chain(&error)));
+        }
         tokio::time::sleep(wait).await;
         self.attempt += 1;
         if let Some(counters) = &self.of.counters {

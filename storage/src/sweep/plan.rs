@@ -75,7 +75,7 @@ pub struct PlanInput<'a> {
     pub moved: &'a dyn Fn(PackId) -> bool,
     /// Bytes that the next run can move.
     pub moves_max: u64,
-    /// Whether a pack must stay where it is: it is too young to be condemned, or a locked point needs it.
+    /// Whether a pack must stay where it is: it is too young to be condemned, or a locked point or an unfinished backup needs it.
     pub young: &'a dyn Fn(PackId) -> bool,
     /// Whether there is known damage in a pack.
     pub damaged: &'a dyn Fn(PackId) -> bool,

@@ -41,6 +41,8 @@ enum Verb {
     Play(Play),
     /// Plays a story. If it fails, shrinks it, and prints the shortest story with the same failure.
     Replay { seed: u64 },
+    /// Plays a first backup that needs five nights.
+    LongBackup { seed: u64 },
 }
 
 #[derive(Args)]
@@ -87,16 +89,21 @@ fn main() -> ExitCode {
             if !disabled.is_empty() {
                 println!("# disabled rules: {disabled}");
             }
-            log::start();
-            let temporary = tempfile::tempdir().unwrap();
-            let folder = temporary.path().canonicalize().unwrap();
-            // A new thread has drawn no real randomness yet, and can have a stack for unoptimised futures.
-            let thread = std::thread::Builder::new().stack_size(64 << 20);
-            let played = thread.spawn(move || play(&options, &folder));
-            played.unwrap().join().unwrap_or(ExitCode::from(Promise::NoPanic as u8))
+            in_new_thread(move |folder| play(&options, folder))
         }
         Verb::Replay { seed } => replay(seed),
+        Verb::LongBackup { seed } => in_new_thread(move |folder| exit_code(operator::long_backup::play(seed, folder))),
     }
+}
+
+/// Plays a story in a temporary folder. A new thread has drawn no real randomness yet, and can have a stack for unoptimised futures.
+fn in_new_thread(play: impl FnOnce(&Path) -> ExitCode + Send + 'static) -> ExitCode {
+    log::start();
+    let temporary = tempfile::tempdir().unwrap();
+    let folder = temporary.path().canonicalize().unwrap();
+    let thread = std::thread::Builder::new().stack_size(64 << 20);
+    let played = thread.spawn(move || play(&folder));
+    played.unwrap().join().unwrap_or(ExitCode::from(Promise::NoPanic as u8))
 }
 
 fn disabled_rules() -> String {
@@ -128,6 +135,10 @@ fn play(options: &Play, folder: &Path) -> ExitCode {
         .map_or(played, |panic| Err(Promise::NoPanic.broken(panic.clone())));
     let days = world::system::now_ms() / operator::DAY_MS;
     println!("# seed {}: {days} days, trace {}", options.seed, trace::hash());
+    exit_code(played)
+}
+
+fn exit_code(played: Result<(), verdict::Failure>) -> ExitCode {
     match played {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

@@ -208,6 +208,20 @@ const HASTE: [u64; 4] = [0, 10, 30, 70];
 const PAUSES_MS: [u64; 2] = [2000, 8000];
 
 impl Story {
+    /// One coordinator and one store, without steps.
+    pub(crate) fn plain() -> Self {
+        Self {
+            coordinators: 1,
+            stores: 1,
+            kept: 1,
+            has_versioned_stores: false,
+            has_backup_copies: false,
+            skips_reads: false,
+            has_second_vault: false,
+            steps: Vec::new(),
+        }
+    }
+
     /// Each story has some of the features, and most of their actions. With all of them, it would rarely repeat one often enough.
     pub(crate) fn of(seed: u64) -> Self {
         let mut random = Random::seeded(seed);

@@ -119,6 +119,26 @@ mod real_system {
 
     #[test]
     #[ignore = "long tier"]
+    fn long_a_first_backup_of_five_nights_ends_on_the_fifth_or_sixth() {
+        let output = Command::new(Build::Optimised.program())
+            .args(["long-backup", "1"])
+            .output()
+            .unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(output.status.success(), "{text}");
+        assert!(
+            ["in night 5", "in night 6"].iter().any(|night| text.contains(night)),
+            "{text}"
+        );
+        assert!(
+            text.contains("in 4 attempts") && !text.contains("does not name"),
+            "{text}"
+        );
+        assert_commands_parse(&text);
+    }
+
+    #[test]
+    #[ignore = "long tier"]
     fn long_fifty_seeds_repeat_their_traces() {
         for seed in seeds(0..50) {
             Build::Optimised.assert_repeats(&seed.to_string());

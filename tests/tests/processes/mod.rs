@@ -37,6 +37,7 @@ mod lost;
 mod machines;
 mod majority;
 mod manual;
+mod mass_restore;
 mod members;
 mod observe;
 mod partition;

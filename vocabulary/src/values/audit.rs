@@ -143,6 +143,8 @@ closed_set! {
         StartFailover = "start failover",
         StartPlannedFailover = "start planned failover",
         StartRestore = "start restore",
+        StartMassRestore = "start mass restore",
+        ChangeMassRestore = "change mass restore",
         StartVerify = "start verify",
         StopExpiry = "stop expiry",
         StopFreeingSpace = "stop freeing space",
@@ -315,6 +317,8 @@ impl AuditAction {
             | Self::MoveItem
             | Self::StartCatalogue
             | Self::StartDrill
+            | Self::StartMassRestore
+            | Self::ChangeMassRestore
             | Self::StartVerify
             | Self::StopExpiry
             | Self::StopFreeingSpace

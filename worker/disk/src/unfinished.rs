@@ -113,7 +113,7 @@ impl Entry {
 /// A worker's list of unfinished disks.
 #[derive(Debug, Clone)]
 pub struct UnfinishedDisks {
-    folder: PathBuf,
+    pub(crate) folder: PathBuf,
 }
 
 impl UnfinishedDisks {

@@ -330,6 +330,14 @@ impl<C: Channels> Coordinator for Client<C> {
         one_try!(self, LOG, report_look(message)).map(|v1::ReportLookResponse {}| ())
     }
 
+    async fn report_running_log(&self, life: Life, look: u64, log: Vec<u8>) -> Result<(), CallError> {
+        let message = v1::ReportLookRequest {
+            log: log.into(),
+            ..wire::report_look(life, look, None, None)
+        };
+        one_try!(self, LOG, report_look(message)).map(|v1::ReportLookResponse {}| ())
+    }
+
     async fn report_log(&self, lease: LeaseId, log: Vec<u8>) -> Result<(), CallError> {
         let message = v1::ReportLogRequest {
             id: wire::some_id(lease),

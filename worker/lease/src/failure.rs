@@ -21,6 +21,10 @@ pub struct Failure {
     pub missed_stores: Vec<u16>,
     /// The store requests made before the failure.
     pub requests: Requests,
+    /// How far the attempt has come, as in its heartbeats.
+    pub bytes_done: u64,
+    pub bytes_total: u64,
+    pub bytes_stored: u64,
 }
 
 impl fmt::Display for Failure {
@@ -38,6 +42,9 @@ impl Failure {
             of_machine: false,
             missed_stores: Vec::new(),
             requests: Requests::default(),
+            bytes_done: 0,
+            bytes_total: 0,
+            bytes_stored: 0,
         }
     }
 

@@ -50,6 +50,8 @@ pub enum JobError {
     LaterCatalogue { there: u64, ours: u64 },
     #[error("the store at {0} does not answer")]
     Slow(String),
+    #[error("cannot reach the store at {url}: {why}")]
+    Unreachable { url: String, why: String },
     /// ◆ The job deletes nothing in that store.
     #[error("the stores {0} and {1} are the same place, so nothing was deleted")]
     SamePlace(String, String),
@@ -99,7 +101,7 @@ impl JobError {
             Self::Newer(_) | Self::Unable(_) => Kind::Unsupported,
             Self::LaterCatalogue { .. } => Kind::Fenced,
             Self::IndexBusy | Self::NoMap(_) | Self::Slow(_) | Self::Undecided(_) | Self::Server(_) => Kind::Retry,
-            Self::Streaming(_) => Kind::Retry,
+            Self::Streaming(_) | Self::Unreachable { .. } => Kind::Retry,
             Self::TimeSliceOver => Kind::Cancelled,
             Self::DrillFailed(_) | Self::Recovery(_) => Kind::Invalid,
             Self::Panicked(_) => Kind::Bug,

@@ -7,6 +7,7 @@ mod call_error;
 pub mod detached;
 pub mod guest;
 pub mod machine;
+mod points;
 pub mod store;
 pub mod sweep;
 
@@ -29,7 +30,7 @@ use tresor_proto::trace::Traceparent;
 use tresor_proto::v1;
 pub use tresor_proto::v1::{Disk as WorkDisk, RegisterRequest as Facts};
 use tresor_storage::backend::AttemptPlacement;
-use tresor_storage::catalogue::{NamedStore, SoftDeletion};
+use tresor_storage::catalogue::NamedStore;
 use tresor_storage::ids::ListId;
 use tresor_storage::keys::{Key, ManagedSecret, ObjectHash, PassphraseCost, Unlock};
 use tresor_storage::throttle::Rates;
@@ -43,6 +44,7 @@ use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MachineId, PointId, SessionId
 pub use self::call_error::CallError;
 use self::detached::{FilesWork, ServeWork};
 use self::machine::{DiscoveredVm, MachineTarget, MachineWork, VmBackupResults};
+pub use self::points::{AdoptedPoint, CatalogueContent, LoggedPoint};
 use self::store::{CopyJobResult, LeaseBacklogRow, StoreWork, VaultStore};
 use self::sweep::{ItemShare, SweepJobResult, SweepWork};
 use super::failure::Failure;
@@ -312,6 +314,8 @@ pub struct RestoreWork {
     pub decrypt: bool,
     /// The intact rest of a damaged disk is restored.
     pub allow_damage: bool,
+    /// An earlier attempt may have completed some files.
+    pub is_repeated: bool,
     /// A VM to define with these disks, which go into a directory.
     pub machine: Option<MachineTarget>,
     /// The item's present patterns.
@@ -339,6 +343,8 @@ pub struct LeaseProgress {
     pub bytes_stored: u64,
     /// The disks of an NBD export.
     pub served: Vec<v1::ServedDisk>,
+    /// The latest error after which a request to a store was repeated; empty: none lately.
+    pub retried_error: String,
 }
 
 /// A store's capacity, if the store reports it.
@@ -370,6 +376,8 @@ pub struct HeartbeatReply {
     pub claim_checks: Vec<v1::ClaimCheck>,
     /// The remaining loans of the keys that key managers lend.
     pub key_loans: Vec<(VaultId, Duration)>,
+    /// A held lease whose store does not answer, while a restore needs its permit.
+    pub yields: Option<LeaseId>,
 }
 
 /// The report of a successful attempt.
@@ -454,67 +462,6 @@ pub struct Claimed {
     pub stores: Vec<NamedStore>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct CatalogueContent {
-    /// The vault's soft-deleted points.
-    pub hidden: BTreeMap<PointId, SoftDeletion>,
-    /// The time of this snapshot, RFC 3339.
-    pub written_at: String,
-    /// The coordinator's encoded rows about the vault.
-    pub state: Bytes,
-    /// Held points, with the reasons.
-    pub held: BTreeMap<PointId, String>,
-    pub damage: Damage,
-    /// Points whose dates in the log may be wrong. The worker must report their manifests before it uploads the catalogue.
-    pub undated: Vec<LoggedPoint>,
-    /// The pack list in effect.
-    pub list: Option<ListId>,
-    /// All stores of the vault, if it has several.
-    pub stores: Vec<NamedStore>,
-    pub site_record: Bytes,
-    pub term: u64,
-    /// The protections that the vault's next owner inherits.
-    pub protections: Vec<Bytes>,
-    /// The held and soft-deleted points beyond the bounds of a catalogue.
-    #[doc(hidden)]
-    pub overflow: tresor_storage::catalogue::overflow::Overflow,
-}
-
-/// The log's record of a point.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LoggedPoint {
-    pub point: PointId,
-    pub item: ItemId,
-    /// The BLAKE3 of the manifest.
-    pub manifest: [u8; 32],
-    /// When the point was soft-deleted, RFC 3339; none: visible.
-    pub hidden_at: Option<String>,
-    /// Set if the log has purged the point and knows only its name. The value is the entry that requested early deletion of its data, or 0.
-    pub given_up: Option<u64>,
-}
-
-/// A point found in a vault, which the log does not know.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AdoptedPoint {
-    pub point: PointId,
-    pub item: ItemId,
-    pub item_name: String,
-    /// When the point was made, RFC 3339.
-    pub time: String,
-    /// RFC 3339.
-    pub keep_until: Option<String>,
-    /// The reason for a legal hold.
-    pub held: Option<String>,
-    /// The BLAKE3 of the manifest.
-    pub manifest: [u8; 32],
-    pub consistency: Consistency,
-    /// When the point was soft-deleted, RFC 3339; none: visible.
-    pub hidden_at: Option<String>,
-    /// The point's session, if this cluster issued it. While that is open, the log skips the point, because the session may still commit it.
-    pub session: Option<SessionId>,
-    pub lineage: Lineage,
-}
-
 /// One coordinator, or any of several equivalent ones. A call is refused as fenced if `life` is not the worker's latest incarnation,
 /// or if it reports on a lease that has ended.
 #[async_trait]
@@ -562,6 +509,12 @@ pub trait Coordinator: Send + Sync + 'static {
         compared: Result<v1::PointDiff, Failure>,
     ) -> Result<(), CallError> {
         self.report_look(life, look, compared.err().as_ref(), None).await
+    }
+
+    /// Answers a look that asks for the log of a running attempt.
+    #[doc(hidden)]
+    async fn report_running_log(&self, life: Life, look: u64, _log: Vec<u8>) -> Result<(), CallError> {
+        self.report_look(life, look, None, None).await
     }
 
     /// Saves an attempt's log, as [`attempt_log`](tresor_proto::attempt_log) encodes it. Nothing depends on it.

@@ -186,6 +186,7 @@ pub fn offer(message: v1::NextLeaseResponse) -> Result<Option<Offer>, CallError>
     }))
 }
 
+#[expect(clippy::result_large_err, reason = "a lease is larger still")]
 fn lease(id: LeaseId, message: v1::Lease) -> Result<Lease, Failure> {
     let malformed = |why: String| Failure::new(Kind::Invalid, format!("this worker cannot use the lease: {why}"), "");
     let vault = message
@@ -318,6 +319,7 @@ pub fn restore_work(work: v1::RestoreWork) -> Result<RestoreWork, String> {
         in_place: work.in_place,
         decrypt: work.decrypt,
         allow_damage: work.allow_damage,
+        is_repeated: work.is_repeated,
         excluded_disks: DiskPattern::parse_known(&work.exclude_disks),
         machine: work.machine.map(machine::machine_target),
     })
@@ -399,6 +401,7 @@ pub fn beat(
         bytes_total: lease.bytes_total,
         bytes_stored: lease.bytes_stored,
         served: lease.served,
+        retried_error: lease.retried_error,
     };
     v1::BeatRequest {
         host_ids: Some(crate::host_ids::of_this_host()),
@@ -448,6 +451,7 @@ pub(crate) fn beat_answer(message: v1::BeatResponse) -> HeartbeatReply {
         ended: message.ended.into_iter().map(JobId).collect(),
         unknown: message.unknown.into_iter().map(JobId).collect(),
         claim_checks: message.claim_checks,
+        yields: id_of(message.yields),
         key_loans: message
             .key_loans
             .iter()
@@ -548,6 +552,9 @@ fn point_made(made: &PointMade) -> v1::PointMade {
 
 pub fn fail(id: LeaseId, failure: &Failure) -> v1::FailRequest {
     v1::FailRequest {
+        bytes_done: failure.bytes_done,
+        bytes_total: failure.bytes_total,
+        bytes_stored: failure.bytes_stored,
         id: some_id(id),
         kind: v1::FailRequest::word_of(failure.kind).to_owned(),
         message: failure.message.clone(),

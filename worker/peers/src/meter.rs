@@ -10,7 +10,7 @@ use tresor_vocabulary::counts::Requests;
 pub struct Meter(Vec<(Arc<Counters>, Traffic)>);
 
 impl Meter {
-    pub(crate) fn begin(stores: Vec<Arc<Counters>>) -> Self {
+    pub fn begin(stores: Vec<Arc<Counters>>) -> Self {
         let stores = stores.into_iter().map(|counters| {
             let before = counters.snapshot();
             (counters, before)
@@ -22,6 +22,11 @@ impl Meter {
     pub fn has_met_archived(&self) -> bool {
         let mut stores = self.0.iter();
         stores.any(|(counters, before)| counters.snapshot().errors.archived > before.errors.archived)
+    }
+
+    /// The latest error after which a request was repeated, and when it came. It may be older than the job.
+    pub fn retried_error(&self) -> Option<(tokio::time::Instant, String)> {
+        self.0.iter().filter_map(|(counters, _)| counters.retried_error()).max()
     }
 
     pub fn bytes_read(&self) -> u64 {

@@ -1,4 +1,4 @@
-//! Probes, for heartbeats, which disks on this host an interrupted in-place restore has left unfinished.
+//! Probes, for heartbeats, which disks on this host an interrupted in-place restore has left unfinished, and which partial files wait for a restore.
 //!
 //! Such a disk may be on a dead server, where every access hangs. So a heartbeat waits only briefly, and no probe starts while another hangs.
 
@@ -9,6 +9,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::PointId;
+use tresor_worker_disk::partial_files::IdlePartialFile;
 use tresor_worker_disk::unfinished::{Entry, UnfinishedDisks};
 use tresor_worker_host::blocking::alone;
 
@@ -22,17 +23,32 @@ const DISKS_MAX: usize = 64;
 pub(crate) struct UnfinishedDiskProbe {
     notes: ProbeRunner,
     disks: ProbeRunner,
+    partial_files: ProbeRunner,
 }
 
 impl UnfinishedDiskProbe {
     /// The listed disks that are still unfinished. If a disk does not answer, the list is trusted.
     pub(crate) async fn disks(&self, list: UnfinishedDisks) -> Vec<v1::UnfinishedDisk> {
         let notes = list.clone();
-        let mut found = self.notes.call(move || notes.noted()).await.unwrap_or_default();
+        let noted = self.notes.call(move || (notes.noted(), notes.has_partial_files()));
+        let (mut found, has_partial_files) = noted.await.unwrap_or_default();
+        let mut partial = Vec::new();
+        if has_partial_files {
+            let list = list.clone();
+            partial = self
+                .partial_files
+                .call(move || list.partial_files())
+                .await
+                .unwrap_or_default();
+        }
         if !found.is_empty() {
             found = self.disks.call(move || list.all()).await.unwrap_or(found);
         }
-        found.into_iter().filter_map(message).take(DISKS_MAX).collect()
+        let disks = found.into_iter().filter_map(message);
+        disks
+            .chain(partial.iter().map(partial_message))
+            .take(DISKS_MAX)
+            .collect()
     }
 }
 
@@ -63,7 +79,17 @@ fn message(entry: Entry) -> Option<v1::UnfinishedDisk> {
         item: entry.item,
         disk: entry.disk,
         since: entry.mark.since,
+        ..Default::default()
     })
+}
+
+fn partial_message(file: &IdlePartialFile) -> v1::UnfinishedDisk {
+    v1::UnfinishedDisk {
+        path: file.target.display().to_string(),
+        partial_file: file.path.display().to_string(),
+        bytes: file.bytes,
+        ..Default::default()
+    }
 }
 
 #[cfg(test)]

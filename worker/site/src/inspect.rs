@@ -15,6 +15,7 @@ use tresor_storage::verify::{self, Level, Scope};
 use tresor_vocabulary::{durable, human};
 use tresor_worker_disk::source::DiskFormat;
 use tresor_worker_hypervisor::live::define::{self, VmRestore};
+use tresor_worker_hypervisor::live::definition::memory;
 use tresor_worker_hypervisor::live::devices::{self, Plan, host_needs};
 use tresor_worker_hypervisor::live::domain;
 use tresor_worker_hypervisor::live::host_resources::Network;
@@ -48,13 +49,6 @@ impl Needs {
         self.space.entry(device).or_insert((folder.to_owned(), 0)).1 += bytes;
         Ok(())
     }
-}
-
-fn memory(definition: &Element) -> u64 {
-    let kibibytes = definition
-        .child("memory")
-        .and_then(|memory| memory.text().parse::<u64>().ok());
-    kibibytes.unwrap_or(0) << 10
 }
 
 /// One sentence for each disk that should be on a volume, and would be a file.

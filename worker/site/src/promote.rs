@@ -206,6 +206,7 @@ impl<'a> Promotion<'a> {
             in_place: false,
             decrypt: false,
             allow_damage: false,
+            is_repeated: false,
             machine: Some(target),
         };
         Ok(Some((this, restore)))

@@ -21,7 +21,9 @@ use tresor_worker_hypervisor::live::excluded;
 use tresor_worker_hypervisor::live::secrets::SECRETS;
 use tresor_worker_hypervisor::live::{LiveConfig, LiveError, define, instant_restore, losses};
 use tresor_worker_pipeline::control::manifests::read_logged;
-use tresor_worker_pipeline::restore::{Existing, choose_disks, merge_gap, outlook, outlook_with, place_disks};
+use tresor_worker_pipeline::restore::{
+    Existing, PreviewEffort, choose_disks, merge_gap, outlook, outlook_with, place_disks,
+};
 
 use super::failure::Failure;
 use super::hints::failure_of;
@@ -47,6 +49,7 @@ pub(super) struct HostProber {
     life: Life,
     vaults: Arc<Vaults>,
     machines: Option<LiveConfig>,
+    effort: PreviewEffort,
 }
 
 impl HostProber {
@@ -60,10 +63,14 @@ impl HostProber {
             life,
             vaults: Arc::clone(vaults),
             machines: machines.cloned(),
+            effort: PreviewEffort::Full,
         }
     }
 
-    pub(super) async fn run(self, look: v1::Look) {
+    pub(super) async fn run(mut self, look: v1::Look) {
+        if look.is_brief {
+            self.effort = PreviewEffort::Brief;
+        }
         let (id, starts_now) = (look.id, look.start_now);
         if let (Some(pair), Some(vault)) = (look.diff, &look.vault) {
             let compared = Box::pin(self.diff_in_time(pair, vault.clone())).await;
@@ -187,7 +194,7 @@ impl HostProber {
             disks,
             Path::new("/"),
             Existing::InPlace,
-            merge_gap(&opened.url),
+            (merge_gap(&opened.url), self.effort),
         );
         Ok(v1::RestorePlan {
             devices: rollback.devices(),
@@ -273,7 +280,7 @@ impl HostProber {
             disks,
             &to,
             existing,
-            merge_gap(&opened.url),
+            (merge_gap(&opened.url), self.effort),
         ))
         .await?;
         let taken = placed.iter().find(|placed| placed.exists);
@@ -303,6 +310,8 @@ impl HostProber {
                 let replaces = existing != Existing::Refuse;
                 let target = (machine, MachineId::random());
                 let mut restore = VmRestore::read(config, &reader, &manifest, target, &to, replaces).await?;
+                plan.memory = Some(restore.memory());
+                plan.memory_free = tresor_worker_drill::host::memory("MemAvailable").ok();
                 restore.check().await?;
                 restore.keep_disks(spared.kept);
                 Ok::<_, JobError>(restore.preview(images_of(&placed))?)

@@ -78,8 +78,6 @@ pub(crate) struct Job {
     pub(crate) give_up: CancellationToken,
     /// The cluster id of a claim that this attempt wrote, or was about to write.
     pub(crate) own_claim: OnceLock<ClusterId>,
-    /// Counts store requests, including those that open the vault.
-    pub(crate) meter: OnceLock<Meter>,
     /// The stores of the vault, if it has several.
     pub(crate) copies: OnceLock<Arc<Copies>>,
     /// The vault, once it is open.
@@ -141,7 +139,7 @@ impl Job {
             (id, work::traffic_task(&self.lease.work)),
             vault,
             self.relayed(),
-            &self.meter,
+            &self.activity.meter,
         );
         let vault = Box::pin(self.unless_stopped(opening)).await?;
         let _ = self.opened.set(Arc::clone(&vault.vault));
@@ -254,7 +252,7 @@ impl Job {
             let (bytes, findings) = (totals.bytes_verified, totals.findings);
             lines.push(format!("verified: {bytes} bytes, {findings} findings"));
         }
-        if let Some(meter) = self.meter.get() {
+        if let Some(meter) = self.activity.meter.get() {
             let asked = meter.requests();
             lines.push(format!(
                 "requests: {} puts, {} gets, {} heads, {} lists, {} deletes",
@@ -350,7 +348,7 @@ pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<V
     if !is_copy {
         damage_reports::send(&job).await;
     }
-    if result.is_err() && job.meter.get().is_some_and(Meter::has_met_archived) {
+    if result.is_err() && job.activity.meter.get().is_some_and(Meter::has_met_archived) {
         let suspicion = Finding::Suspicion(String::from("a job met archived objects"));
         job.reports().offer(&job.lease.vault.url, suspicion).await;
     }
@@ -449,6 +447,11 @@ async fn fail(job: &Job, error: &JobError) -> &'static str {
             "`tresor vault key check` says why",
         ),
         Some(StopCause::Renewed) => Failure::renewed(),
+        Some(StopCause::Yielded) => {
+            let why = job.activity.retried_error().unwrap_or_default();
+            let message = format!("its store does not answer, and a restore needs the worker: {why}");
+            Failure::new(Kind::Retry, message, "")
+        }
         Some(StopCause::Expired) => Failure::new(
             Kind::Retry,
             "no coordinator has answered for the length of a lease, and this job must not go on without one",
@@ -510,8 +513,12 @@ async fn missed_stores(job: &Job, failure: &Failure) -> Vec<u16> {
 /// Reports a failure, and retries until the coordinator answers.
 async fn report(job: &Job, failure: &Failure) {
     job.enter(Stage::Reporting);
+    let progress = job.activity.report(job.lease.id);
     let failure = Failure {
-        requests: job.meter.get().map(Meter::requests).unwrap_or_default(),
+        bytes_done: progress.bytes_done,
+        bytes_total: progress.bytes_total,
+        bytes_stored: progress.bytes_stored,
+        requests: job.activity.meter.get().map(Meter::requests).unwrap_or_default(),
         ..failure.clone()
     };
     report_failure(job.coordinator.as_ref(), &job.lease.id, &failure, &job.give_up).await;

@@ -100,7 +100,10 @@ impl Log {
     pub(crate) fn pack(&self, trace: &str, mut summary: Vec<String>) -> Option<Vec<u8>> {
         let mut log = {
             let mut lines = lock(&self.lines);
-            lines.close_stage(Instant::now());
+            // The attempt may still run, so its stage goes on.
+            let (stage, now) = (lines.stage, Instant::now());
+            lines.close_stage(now);
+            lines.stage = stage.map(|(stage, _)| (stage, now));
             summary.extend(lines.stages_text());
             AttemptLog {
                 trace: trace.to_owned(),

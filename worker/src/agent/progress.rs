@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use tresor_proto::v1::ServedDisk;
@@ -11,6 +12,10 @@ use tresor_worker_host::progress::{Progress, ProgressSnapshot};
 
 use super::log::Log;
 use super::port::{LeaseId, LeaseProgress};
+use super::vaults::Meter;
+
+/// How long a retried error is reported. A request that keeps failing has its next error within that time.
+const RETRIED_SHOWN: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Stage {
@@ -95,6 +100,10 @@ pub(crate) struct Activity {
     counted: Mutex<Vec<ProgressSource>>,
     served: Mutex<Vec<ServedDisk>>,
     pub(super) log: Arc<Log>,
+    /// Counts the requests to the lease's vault, including those that open it.
+    pub(crate) meter: OnceLock<Meter>,
+    /// The same for a store that is being claimed, or for the source of a backup copy.
+    pub(crate) other_meter: OnceLock<Meter>,
 }
 
 impl Activity {
@@ -147,6 +156,13 @@ impl Activity {
         totals
     }
 
+    /// The latest error after which a request to one of the attempt's stores was repeated.
+    pub(crate) fn retried_error(&self) -> Option<String> {
+        let meters = [&self.meter, &self.other_meter].into_iter().filter_map(OnceLock::get);
+        let (at, error) = meters.filter_map(Meter::retried_error).max()?;
+        (at.elapsed() < RETRIED_SHOWN).then_some(error)
+    }
+
     pub(crate) fn report(&self, id: LeaseId) -> LeaseProgress {
         let mut report = LeaseProgress {
             id,
@@ -155,6 +171,7 @@ impl Activity {
             bytes_total: 0,
             bytes_stored: 0,
             served: lock(&self.served).clone(),
+            retried_error: self.retried_error().unwrap_or_default(),
         };
         for one in lock(&self.counted).iter() {
             let (done, total, stored) = match one {
@@ -189,6 +206,8 @@ pub(crate) enum StopCause {
     Renewed,
     /// The loan of the vault's key has ended.
     Locked,
+    /// The attempt's store does not answer, and a restore from another vault needs its permit.
+    Yielded,
 }
 
 /// Stops an attempt, once, and remembers why.

@@ -458,6 +458,10 @@ impl Agent {
                         tracing::warn!(lease = %id, why = %failure, "cannot read a lease");
                         self.decline(id, failure, asked);
                     }
+                    Some(Offer::Look(look)) if look.log_of.is_some() => {
+                        self.due.poll = now;
+                        self.report_running_log(&look);
+                    }
                     // Probe in another task, because the disk may be on an unreachable server.
                     Some(Offer::Look(look)) => {
                         self.due.poll = now;
@@ -537,7 +541,6 @@ impl Agent {
             stop: running.stop.clone(),
             give_up: running.give_up.clone(),
             own_claim: OnceLock::new(),
-            meter: OnceLock::new(),
             copies: OnceLock::new(),
             opened: OnceLock::new(),
             keyed_by: OnceLock::new(),
@@ -627,6 +630,8 @@ impl Agent {
                 running.clock.renewed(sent);
                 if answer.cancelled.contains(id) {
                     running.stop.stop(StopCause::Cancelled);
+                } else if answer.yields == Some(*id) {
+                    running.stop.stop(StopCause::Yielded);
                 }
             }
         }

@@ -28,6 +28,7 @@ impl<'a> Cycle<'a> {
             step: SweepStep::Alone,
             share: ItemShare::default(),
             open: BTreeSet::new(),
+            spared: BTreeSet::new(),
             papers: Vec::new(),
             ripe: u64::MAX,
             young: 0,

@@ -8,7 +8,10 @@ use super::{Cli, GLOBAL, STYLES};
 
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Back up", &["backup", "item", "policy", "vault"]),
-    ("Restore", &["restore", "files", "point", "serve", "recovery"]),
+    (
+        "Restore",
+        &["restore", "mass-restore", "files", "point", "serve", "recovery"],
+    ),
     ("Monitor", &["status", "console", "job", "notify", "report", "audit"]),
     ("Troubleshoot", &["explain", "doctor", "support-bundle"]),
     ("Configure", &["apply", "export", "limit", "provider", "approval"]),

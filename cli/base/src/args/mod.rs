@@ -18,6 +18,7 @@ mod job;
 mod limit;
 mod login;
 mod machine;
+mod mass_restore;
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod mentions;
@@ -58,6 +59,7 @@ pub use job::*;
 pub use limit::*;
 pub use login::*;
 pub use machine::*;
+pub use mass_restore::{MassRestoreIdArgs, MassRestoreVerb};
 use needs::{Needs, NodeCreation, VaultScope};
 pub use notify::*;
 pub use point::*;
@@ -200,6 +202,9 @@ impl LogFormat {
 pub enum Verb {
     Backup(BackupArgs),
     Restore(RestoreArgs),
+    /// Shows, retries and cancels the restores of many items
+    #[command(subcommand, arg_required_else_help = true)]
+    MassRestore(MassRestoreVerb),
     Serve(ServeArgs),
     /// Drills, recovery plans, and failover to another site
     #[command(subcommand)]
@@ -355,6 +360,7 @@ impl Verb {
             // These commands read many points or much data. Without a worker, backups would fail meanwhile.
             Self::Files(_) => Needs::WORKER.named("files").vaults(VaultScope::There(None)).or_reads(),
             Self::Job(verb) => verb.needs(),
+            Self::MassRestore(verb) => verb.needs(),
             Self::Explain(_) | Self::Export => Needs::STATE,
             Self::Apply(_) => Needs::WORKER.named("apply").founds(NodeCreation::ByTheWay),
             Self::Cluster(verb) => verb.needs(),

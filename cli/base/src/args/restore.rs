@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use tresor_worker::source::DiskFormat;
 
-use super::common::DetachArgs;
+use super::common::{DetachArgs, parse_label};
 use super::formats::written;
 use super::limit::OwnLimitArgs;
 use super::machine::NewMachineArgs;
@@ -13,18 +13,41 @@ use super::machine::NewMachineArgs;
 /// Restores the disks of a recovery point, and checks every byte
 ///
 /// The command writes one disk to a file or a block device, and several disks into a directory as DISK.EXT. It changes
-/// existing files only with --overwrite or --in-place. Several points go into one directory, with a directory for each item.
+/// existing files only with --overwrite or --in-place. An interrupted restore continues when you repeat it.
+///
+/// Several items form a mass restore, in the order of their policies' priority. Each gets its own directory in PATH.
+/// HOST may then be a list, such as kvm-7,kvm-8, and the items are spread over these hosts.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
     /// The point: its id or a prefix of it, ITEM for the item's newest point, or ITEM@TIME for the newest at that
     /// time
-    #[arg(value_name = "POINT", required_unless_present = "all_of")]
+    #[arg(value_name = "POINT", required_unless_present_any = ["all_of", "all", "labels", "tenant"])]
     pub points: Vec<String>,
 
     /// Restore all items whose disks or VMs are on this host, or were there at their last backup. Each gets its newest
     /// undamaged point
     #[arg(long, value_name = "HOST", conflicts_with_all = ["points", "disks"])]
     pub all_of: Option<String>,
+
+    /// Restore all items, or those of --vault
+    #[arg(long, conflicts_with_all = ["points", "disks", "all_of"])]
+    pub all: bool,
+
+    /// Restore the items with this label; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label, conflicts_with_all = ["points", "disks"])]
+    pub labels: Vec<(String, String)>,
+
+    /// Restore the items of this tenant: the name of a limited token, or a group of single sign-on
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["points", "disks"])]
+    pub tenant: Option<String>,
+
+    /// For several items: give each its newest undamaged point up to this time, as in ITEM@TIME
+    #[arg(long, value_name = "TIME")]
+    pub at: Option<String>,
+
+    /// For several items: give one with a suspect change its last clean point
+    #[arg(long)]
+    pub last_clean: bool,
 
     /// Restore only this disk; may be repeated [default: all]
     #[arg(long = "disk", value_name = "NAME")]

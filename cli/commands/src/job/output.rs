@@ -31,6 +31,9 @@ pub struct JobOutput {
     bytes_total: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     seconds_left: Option<u64>,
+    /// The latest error after which a running job has repeated a request to a store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retried_error: Option<String>,
     counts: Option<CountsOutput>,
     pub findings: u64,
     /// None if the cluster does not have the details, or not any more.
@@ -144,6 +147,7 @@ impl From<v1::Job> for JobOutput {
             cancel_requested: job.cancel_requested,
             worker: some(job.worker),
             stage: some(job.stage),
+            retried_error: some(job.retried_error),
             bytes_done: job.bytes_done,
             bytes_total: job.bytes_total,
             seconds_left: Some(job.seconds_left).filter(|seconds| *seconds > 0),
@@ -218,6 +222,7 @@ impl JobOutput {
     /// The state of the job in a few words.
     fn standing(&self) -> String {
         let mut text = match (self.state(), self.bytes_total) {
+            (Some(JobState::Running), _) if let Some(error) = &self.retried_error => format!("retrying: {error}"),
             (Some(JobState::Running), 0) => self.stage.clone().unwrap_or_else(|| self.state.clone()),
             (Some(JobState::Running), total) => format!("{} of {}", human::size(self.bytes_done), human::size(total)),
             (Some(JobState::Failed | JobState::Cancelled), _) => self.why.clone().unwrap_or_default(),
@@ -289,6 +294,7 @@ impl JobOutput {
             ("priority", self.priority.to_string()),
             ("worker", text(&self.worker)),
             ("stage", text(&self.stage)),
+            ("retrying", text(&self.retried_error)),
             ("progress", progress),
             ("moved", moved.unwrap_or_default()),
             ("disks", disks.join(", ")),

@@ -76,7 +76,7 @@ pub async fn wait_until(
     // Do not report attempts that failed under earlier processes again.
     let known = job.attempts.len();
     let gives_up = |job: &Job| nobody_tries_again(app, job, known);
-    let (mut told, mut is_told) = (known, false);
+    let (mut told, mut is_told, mut is_retrying) = (known, false, false);
     let mut silent_until = Some(Instant::now() + UNBEGUN);
     let stops = |job: &Job| is_ready(job) || gives_up(job);
     while !is_ready(&job) {
@@ -88,6 +88,15 @@ pub async fn wait_until(
             if let Some(text) = put_off_text(job, told).filter(|_| !gives_up(job)) {
                 told = job.attempts.len();
                 app.screen.note(&text);
+            }
+            // A worker in this process prints its own warning.
+            let was_retrying = std::mem::replace(&mut is_retrying, !job.retried_error.is_empty());
+            if is_retrying && !was_retrying && !app.is_node() {
+                app.screen.note(&format!(
+                    "job {} is retrying: {}",
+                    job.id,
+                    human::plain(&job.retried_error)
+                ));
             }
             if let (Some(text), false) = (options(job), is_told) {
                 is_told = true;
@@ -109,6 +118,10 @@ pub async fn wait_until(
         };
         // Hide the progress bar during the prompt.
         drop(bar);
+        if came == ReceivedSignal::Terminate && job.kind() == Some(JobKind::Restore) && ends_with_command(app, &job) {
+            // The worker stops with this process. Unlike a cancelled restore, it keeps its partial files.
+            return Err(CliError::Interrupted);
+        }
         match wish(app, &job, came, &mut signals).await? {
             InterruptChoice::Wait => bar = app.screen.follow(&name),
             InterruptChoice::Leave => {

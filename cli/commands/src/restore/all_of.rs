@@ -53,7 +53,13 @@ struct RestoreCandidate {
 }
 
 /// Finds a host's items and their newest undamaged points. If the host is gone, a VM's last backup shows where the VM ran.
-pub(super) async fn find(app: &App, cluster: &Cluster, host: &str) -> Result<RestoreSelection, CliError> {
+/// Without `is_newest` the cluster chooses other points, so nothing is said about these.
+pub(super) async fn find(
+    app: &App,
+    cluster: &Cluster,
+    host: &str,
+    is_newest: bool,
+) -> Result<RestoreSelection, CliError> {
     let doing = || format!("could not find the items of host {}", human::plain(host));
     let vault = app.cluster_vault(None);
     let request = ListItemsRequest {
@@ -75,12 +81,14 @@ pub(super) async fn find(app: &App, cluster: &Cluster, host: &str) -> Result<Res
     for item in there {
         let chosen = newest_whole(&item.id, |request| cluster.list_points(request));
         let chosen = chosen.await.doing(doing)?;
-        let damaged = chosen.passed_over.iter();
+        let damaged = chosen.passed_over.iter().filter(|_| is_newest);
         let damaged = damaged.map(|point| passed_over(&item, point, PointSkipReason::Damaged));
         found.left_out.passed_over.extend(damaged);
         match chosen.point {
             Some(point) => {
-                tell_damaged(app, &item, &point, &chosen.passed_over);
+                if is_newest {
+                    tell_damaged(app, &item, &point, &chosen.passed_over);
+                }
                 back.push(RestoreCandidate { item, point });
             }
             None => without.push((item, chosen.passed_over.is_empty())),
@@ -114,6 +122,7 @@ pub(super) async fn find(app: &App, cluster: &Cluster, host: &str) -> Result<Res
         .map(|back| PointToRestore {
             item: name(&back.item).to_owned(),
             point: back.point.id,
+            item_id: back.item.id,
         })
         .collect();
     if !found.left_out.unknown.is_empty() {

@@ -210,7 +210,11 @@ pub(super) async fn place(
         }
     };
     let not_text = || CliError::usage(format!("{}: paths in a cluster must be UTF-8", to.display()));
-    let placed = parse_place(to.to_str().ok_or_else(not_text)?)?;
+    let text = to.to_str().ok_or_else(not_text)?;
+    let placed = match args.points.len() {
+        1 => parse_place(text)?,
+        _ => parse_places(text)?,
+    };
     let named = [
         ("--to", placed.host),
         ("--worker", args.worker.clone()),
@@ -229,6 +233,22 @@ pub(super) async fn place(
     let there = placed.there;
     let (host, path) = settle_path(cluster, HostScoped { host, there }).await?;
     Ok((host, path.to_str().ok_or_else(not_text)?.to_owned()))
+}
+
+/// As [`parse_place`], but the host may be a list with commas.
+fn parse_places(text: &str) -> Result<HostScoped<String>, CliError> {
+    let Some((hosts, path)) = text.split_once(':') else {
+        return parse_place(text);
+    };
+    for host in hosts.split(',') {
+        if parse_place(&format!("{host}:{path}"))?.host.is_none() {
+            return parse_place(text);
+        }
+    }
+    Ok(HostScoped {
+        host: Some(hosts.to_owned()),
+        there: path.to_owned(),
+    })
 }
 
 fn shown(job: Job, (host, path): (String, String), machine: Option<String>) -> RestoreOutput {

@@ -76,7 +76,7 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
     app.secrets.stop_at_revocation(&vault);
     limits::keep(app, args.limit, &vault.url).await;
     // The store may have high latency, so list the relocations of garbage collection concurrently.
-    let (points, ()) = join(app.points(&vault), vault.reader.moves().list()).await;
+    let (points, ()) = join(app.points_for(&vault, point), vault.reader.moves().list()).await;
     let points = points?;
     let manifest = &app.resolve(&points, point)?.manifest;
     let is_clean = |other: &&tresor_worker::home::KnownPoint| {
@@ -130,8 +130,8 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
         source,
     })?;
 
-    let (_signals, cancel) = app.signals()?;
-    let restored = restore_disks(app, args, &vault, manifest, &work, cancel).await;
+    let (signals, cancel) = app.signals()?;
+    let restored = restore_disks(app, args, &vault, manifest, &work, (cancel, &signals.terminated)).await;
     let disks = restored.map_err(|error| as_damage(error, manifest))?;
     let shown = RestoreOutput {
         point: manifest.point.to_string(),
@@ -217,7 +217,7 @@ async fn restore_disks(
     vault: &OpenVault,
     manifest: &Manifest,
     work: &[PlacedDisk<'_>],
-    cancel: CancellationToken,
+    (cancel, terminated): (CancellationToken, &CancellationToken),
 ) -> Result<Vec<DiskOutput>, CliError> {
     let progress = Arc::new(Progress::default());
     let _watch = app.screen.watch(&manifest.item_name, Arc::clone(&progress));
@@ -235,9 +235,18 @@ async fn restore_disks(
         cancel,
     };
     let access = access_of(args, work);
-    let restored = restore::run_disks_with(&vault.reader, &request, &access, Vec::new(), |disk, restored| {
-        restored.doing(|| format!("could not restore disk {disk} of {}", manifest.item_name))
-    });
+    let resumption = restore::Resumption {
+        // SIGTERM comes from a shutdown, and not from a person.
+        is_cancelled: &|| request.cancel.is_cancelled() && !terminated.is_cancelled(),
+        is_repeated: false,
+    };
+    let restored = restore::run_disks_with(
+        &vault.reader,
+        &request,
+        (&access, Some(resumption)),
+        Vec::new(),
+        |disk, restored| restored.doing(|| format!("could not restore disk {disk} of {}", manifest.item_name)),
+    );
     let outcomes = Box::pin(restored).await?;
     Ok(work
         .iter()
@@ -364,7 +373,7 @@ async fn preview(
         (work, access),
         to,
         existing,
-        merge_gap(&vault.url),
+        (merge_gap(&vault.url), restore::PreviewEffort::Full),
     );
     let mut planned = Box::pin(planned).await;
     if let Ok(plan) = &mut planned {

@@ -4,6 +4,7 @@ mod all_of;
 mod cluster;
 mod home;
 mod limits;
+mod mass;
 mod plan;
 use tresor_cli_base::app::App;
 use tresor_cli_base::args::RestoreArgs;
@@ -21,6 +22,12 @@ pub async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliError> {
     let [point] = args.points.as_slice() else {
         return several::run(app, args).await;
     };
+    if args.at.is_some() || args.last_clean {
+        return Err(CliError::usage_hint(
+            "--at and --last-clean go with several items",
+            "name the point of one item with ITEM@TIME, or by its id",
+        ));
+    }
     // This process can restore several named disks, and list all damage. But only the node knows an item's own disks.
     let is_read_here = args.to.is_some()
         && args.machine.machine.is_none()

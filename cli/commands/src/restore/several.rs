@@ -1,7 +1,6 @@
-//! `tresor restore` of several points: one job for each item, begun together and watched together.
+//! `tresor restore` of several items. They form a mass restore, or else get one job each.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use serde::Serialize;
 use tresor_cli_base::app::App;
@@ -10,27 +9,26 @@ use tresor_cli_base::cluster::{Cluster, ClusterError};
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::exit::Code;
 use tresor_cli_base::screen::Answer;
-use tresor_cli_base::signals::Interrupts;
-use tresor_proto::v1::{Job, RestorePlan, StartRestoreRequest};
+use tresor_proto::v1::{Job, MassRestore, RestorePlan, StartRestoreRequest};
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
 use tresor_vocabulary::targets::{IMAGES, folder_name};
 
 use super::all_of::{self, RestoreOmissions};
 use super::cluster::{common, machine_target, place, planned};
+use super::mass;
 use super::plan::{self, PreviewOutput};
-use super::qemu_options::options;
-use crate::job::{JobOutput, done, ends_with_command, give_up, has_ended, has_ended_or_stalls, put_off_text, table};
+use crate::job::{JobOutput, table};
+use crate::mass_restore::{self, wait::Restores};
 use crate::point::named_point;
 
-/// Poll intervals for jobs: this one if the node runs for a single command, otherwise `LOOK`.
-const LOOK_CLOSELY: Duration = Duration::from_millis(50);
-const LOOK: Duration = Duration::from_secs(1);
 /// Digits of a point id used to make a name unique.
 const POINT_DIGITS: usize = 8;
 
 pub(super) struct PointToRestore {
     pub(super) point: String,
     pub(super) item: String,
+    pub(super) item_id: String,
 }
 
 #[derive(Serialize)]
@@ -50,6 +48,9 @@ pub(super) struct RestoreSelection {
 
 #[derive(Serialize)]
 struct RestoresOutput {
+    /// The number of the mass restore. An older cluster has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mass_restore: Option<u64>,
     jobs: Vec<JobOutput>,
     /// Items for which no job could be started.
     refused: Vec<RefusedRestore>,
@@ -75,41 +76,98 @@ pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliErro
     let of_machine = args.machine.machine.clone().filter(|_| !cluster.is_of_home());
     let otherwise = args.machine.machine.as_ref().map(|_| IMAGES.to_owned());
     let (host, folder) = place(&cluster, args, of_machine, otherwise).await?;
-    let common = common(args);
+    let chooses_points = args.at.is_some() || args.last_clean;
     let RestoreSelection {
         wanted,
-        refused,
+        mut refused,
         left_out,
     } = match &args.all_of {
-        Some(of) => Box::pin(all_of::find(app, &cluster, of)).await?,
+        Some(of) => Box::pin(all_of::find(app, &cluster, of, !chooses_points)).await?,
         None => RestoreSelection {
             wanted: named(app, &cluster, &args.points).await?,
             ..RestoreSelection::default()
         },
     };
-    let mut jobs = Vec::new();
-    let mut taken = BTreeSet::new();
-    let request = |PointToRestore { point, item }: PointToRestore| {
-        let name = name_apart(&mut taken, &point, &item);
-        let request = StartRestoreRequest {
-            point,
-            host: host.clone(),
-            // A folder, also for one disk.
-            path: format!("{}/{}/", folder.trim_end_matches('/'), folder_name(&name)),
-            machine: args.machine.machine.as_ref().map(|_| machine_target(args, &name)),
-            ..common.clone()
-        };
-        (item, request)
-    };
-    let requests: Vec<(String, StartRestoreRequest)> = wanted.into_iter().map(request).collect();
-    if args.dry_run {
-        return preview(app, &cluster, requests, (refused, left_out)).await;
+    let request = mass::request(app, &cluster, args, (&host, &folder), &wanted).await?;
+    // These requests have the released output, and older coordinators can serve them.
+    let is_released =
+        !request.all && request.hosts.len() == 1 && !chooses_points && args.labels.is_empty() && args.tenant.is_none();
+    let singles = single_requests(args, (&host, &folder), wanted);
+    let has_items = request.all || !singles.is_empty();
+    if args.dry_run && (is_released || !has_items) {
+        let totals = mass::plan(app, &cluster, &request).await.ok();
+        return preview(app, &cluster, (singles, totals), (refused, left_out)).await;
     }
-    let mut shown = RestoresOutput {
-        jobs: Vec::new(),
+    if args.dry_run {
+        return Box::pin(mass::preview(app, &cluster, &request, (refused, left_out))).await;
+    }
+
+    let mut restores = Restores::default();
+    if has_items {
+        match Box::pin(mass::start(app, &cluster, request)).await {
+            Ok(started) => restores = Restores::of(app, &cluster, started).await?,
+            // The cluster is older, or the caller's role is limited.
+            Err(ClusterError::Refused(refusal))
+                if is_released && matches!(refusal.kind, Kind::Unsupported | Kind::Denied) =>
+            {
+                restores.jobs = start_singly(app, &cluster, singles, &mut refused).await?;
+            }
+            Err(error) => return Err(error).doing(|| String::from("could not start the mass restore")),
+        }
+    }
+    let mut told = BTreeSet::new();
+    refused.extend(mass::refusals(app, &restores, &mut told));
+    if !args.detach.detach {
+        restores.wait(app, &cluster).await?;
+        refused.extend(mass::refusals(app, &restores, &mut told));
+    }
+    let code = restores.code(app, args.detach.detach);
+    let code = code.or((!refused.is_empty()).then_some(Code::Failed));
+    if let Some(mass) = restores.mass.as_ref().filter(|_| code.is_some() || args.detach.detach) {
+        app.screen.note(&mass_restore::output::standing(mass));
+    }
+    let shown = RestoresOutput {
+        mass_restore: restores.mass.map(|mass| mass.id),
+        jobs: restores.jobs.into_iter().map(JobOutput::from).collect(),
         refused,
         left_out,
     };
+    let answer = app.screen.answer(&shown, || match shown.jobs.is_empty() {
+        true => String::from("nothing is restored"),
+        false => table(&shown.jobs, app.now.max(jiff::Timestamp::now())),
+    });
+    Ok(answer.with_code(code.unwrap_or(Code::Done)))
+}
+
+/// One request for each point, with the name of its item.
+fn single_requests(
+    args: &RestoreArgs,
+    (host, folder): (&str, &str),
+    wanted: Vec<PointToRestore>,
+) -> Vec<(String, StartRestoreRequest)> {
+    let mut taken = BTreeSet::new();
+    let request = |PointToRestore { point, item, .. }: PointToRestore| {
+        let name = name_apart(&mut taken, &point, &item);
+        let request = StartRestoreRequest {
+            point,
+            host: host.to_owned(),
+            // A folder, also for one disk.
+            path: format!("{}/{}/", folder.trim_end_matches('/'), folder_name(&name)),
+            machine: args.machine.machine.as_ref().map(|_| machine_target(args, &name)),
+            ..common(args)
+        };
+        (item, request)
+    };
+    wanted.into_iter().map(request).collect()
+}
+
+async fn start_singly(
+    app: &App,
+    cluster: &Cluster,
+    requests: Vec<(String, StartRestoreRequest)>,
+    refused: &mut Vec<RefusedRestore>,
+) -> Result<Vec<Job>, CliError> {
+    let mut jobs = Vec::new();
     for (item, request) in requests {
         match cluster.start_restore(request).await {
             Ok(job) => {
@@ -118,30 +176,11 @@ pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliErro
                 jobs.push(job);
             }
             // Restore the others anyway: in a disaster, one conflicting VM must not block the rest.
-            Err(ClusterError::Refused(refusal)) => shown.refused.push(not_begun(app, item, refusal.message.clone())),
+            Err(ClusterError::Refused(refusal)) => refused.push(not_begun(app, item, refusal.message.clone())),
             Err(error) => return Err(error).doing(|| format!("could not restore {}", human::plain(&item))),
         }
     }
-    if !args.detach.detach {
-        jobs = wait(app, &cluster, jobs).await?;
-    }
-    for stalled in jobs.iter().filter(|job| !args.detach.detach && !has_ended(job)) {
-        app.screen
-            .say(&format!("error: {}", ClusterError::VmDown { job: stalled.id }));
-    }
-    let failed = jobs.iter().filter(|job| has_ended(job) || !args.detach.detach);
-    let codes = failed.filter_map(|job| done(job.clone()).err().map(|error| error.failure().code()));
-    let code = codes.max_by_key(|code| code.number());
-    let code = code.or((!shown.refused.is_empty()).then_some(Code::Failed));
-    shown.jobs = jobs.into_iter().map(JobOutput::from).collect();
-    let answer = app.screen.answer(&shown, || match shown.jobs.is_empty() {
-        true => String::from("nothing is restored"),
-        false => table(&shown.jobs, app.now),
-    });
-    Ok(match code {
-        Some(code) => answer.with_code(code),
-        None => answer,
-    })
+    Ok(jobs)
 }
 
 /// Prints why an item is not restored, and returns that for the output.
@@ -161,14 +200,21 @@ struct PlansOutput {
     left_out: RestoreOmissions,
     /// Set if each restore fits into the free space alone, but not all together.
     warning: Option<String>,
+    /// The order and the totals. An older cluster has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mass_restore: Option<MassRestore>,
 }
 
 async fn preview(
     app: &App,
     cluster: &Cluster,
-    requests: Vec<(String, StartRestoreRequest)>,
+    (mut requests, totals): (Vec<(String, StartRestoreRequest)>, Option<MassRestore>),
     (mut refused, left_out): (Vec<RefusedRestore>, RestoreOmissions),
 ) -> Result<Answer, CliError> {
+    if let Some(totals) = &totals {
+        mass_restore::warn(app, totals);
+        mass::follow_plan(&mut requests, totals);
+    }
     let mut plans = Vec::new();
     for (item, request) in requests {
         match planned(cluster, request).await {
@@ -186,12 +232,14 @@ async fn preview(
             .collect(),
         refused,
         left_out,
+        mass_restore: totals,
     };
     let failed = !shown.refused.is_empty();
     let answer = app.screen.answer(&shown, || {
         let texts = shown.plans.iter().map(PreviewOutput::text);
         let warning = shown.warning.clone();
-        texts.chain(warning).collect::<Vec<_>>().join("\n\n")
+        let totals = shown.mass_restore.as_ref().map(mass_restore::output::totals);
+        texts.chain(warning).chain(totals).collect::<Vec<_>>().join("\n\n")
     });
     Ok(answer.with_code_if(failed, Code::Failed))
 }
@@ -229,89 +277,11 @@ async fn named(app: &App, cluster: &Cluster, points: &[String]) -> Result<Vec<Po
             wanted.push(PointToRestore {
                 point: point.id,
                 item: point.item_name,
+                item_id: point.item,
             });
         }
     }
     Ok(wanted)
-}
-
-/// Waits until all jobs have ended, and shows their combined progress.
-async fn wait(app: &App, cluster: &Cluster, mut jobs: Vec<Job>) -> Result<Vec<Job>, CliError> {
-    let mut signals = Interrupts::listen()?;
-    let bar = app.screen.follow(&human::many(jobs.len(), "restore"));
-    let mut heard = BTreeMap::new();
-    loop {
-        let open = jobs.iter().filter(|job| !has_ended_or_stalls(job)).count();
-        if open == 0 {
-            return Ok(jobs);
-        }
-        let sum = |of: fn(&Job) -> u64| -> u64 { jobs.iter().map(of).sum() };
-        let stage = format!("{} of {} are complete", jobs.len() - open, jobs.len());
-        bar.heard(&stage, sum(|job| job.bytes_done), sum(|job| job.bytes_total));
-        let looked = tokio::select! {
-            looked = look(app, cluster, &mut jobs, &mut heard) => looked,
-            _ = signals.next() => Err(CliError::Interrupted),
-        };
-        if let Err(error) = looked {
-            drop(bar);
-            let_go(app, cluster, &jobs).await?;
-            return Err(error);
-        }
-    }
-}
-
-/// The notices already printed for a job.
-#[derive(Default)]
-struct PrintedNotices {
-    /// Number of failed attempts reported.
-    attempts: usize,
-    /// Whether the QEMU options for its VM were printed.
-    options: bool,
-}
-
-/// Polls all unfinished jobs, then sleeps if any remain.
-async fn look(
-    app: &App,
-    cluster: &Cluster,
-    jobs: &mut [Job],
-    heard: &mut BTreeMap<u64, PrintedNotices>,
-) -> Result<(), CliError> {
-    for job in jobs.iter_mut().filter(|job| !has_ended(job)) {
-        *job = cluster.get_job(job.id).await?;
-        *job = give_up(app, cluster, job.clone(), 0).await?;
-        let heard = heard.entry(job.id).or_default();
-        if let Some(text) = put_off_text(job, heard.attempts) {
-            heard.attempts = job.attempts.len();
-            app.screen.note(&text);
-        }
-        if let Some(text) = options(job).filter(|_| !heard.options) {
-            heard.options = true;
-            app.screen.say(&text);
-        }
-    }
-    if jobs.iter().any(|job| !has_ended(job)) {
-        let pause = if app.is_node_brief() { LOOK_CLOSELY } else { LOOK };
-        tokio::time::sleep(pause).await;
-    }
-    Ok(())
-}
-
-/// Ends the jobs that depend on this process. ◆ The others continue, because a VM may already run on their disks.
-async fn let_go(app: &App, cluster: &Cluster, jobs: &[Job]) -> Result<(), CliError> {
-    let mut left = Vec::new();
-    for job in jobs.iter().filter(|job| !has_ended(job)) {
-        // Fetch the job again: its VM may have started since the last poll.
-        let is_done_here = app.is_node() && ends_with_command(app, &cluster.get_job(job.id).await?);
-        match is_done_here {
-            true => cluster.end_job(job.id).await?,
-            false => left.push(job.id.to_string()),
-        }
-    }
-    if !left.is_empty() {
-        app.screen
-            .say(&format!("jobs {} go on; `tresor job list` shows them", left.join(", ")));
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -155,6 +155,14 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
     }
     let unfinished = embedded::NodeDirectory::of(home.root()).unfinished();
     shown.warnings.extend(unfinished.all().iter().map(unfinished_text));
+    shown.warnings.extend(unfinished.partial_files().iter().map(|file| {
+        format!(
+            "an interrupted restore has left {} in {}. The next restore to {} continues it; else delete it",
+            human::size(file.bytes),
+            file.path.display(),
+            file.target.display()
+        )
+    }));
     if unusable > 0
         && shown
             .verdict

@@ -54,6 +54,11 @@ fn cluster(items: Vec<v1::Item>) -> Cluster {
         .answers("ListMachines", &machines)
 }
 
+/// A cluster whose coordinators have no mass restores yet.
+fn older_cluster(items: Vec<v1::Item>) -> Cluster {
+    cluster(items).refuses("StartMassRestore", Kind::Unsupported, "upgrade first")
+}
+
 fn html(reply: Result<Reply, PageError>) -> String {
     match reply.unwrap() {
         Reply::Page(html) => html,
@@ -68,13 +73,12 @@ async fn all_machines_of_a_dead_host_come_back_where_others_run() {
         ..item("a4", "crm-new")
     };
     let items = vec![item("a1", "db"), item("a2", "web"), item("a3", "web"), unprotected];
-    let cluster = cluster(items);
+    let cluster = older_cluster(items);
     let page = html(show(cluster.ask("all=1&host=kvm-14")).await);
     for part in [
         "Restore 3 items of kvm-14",
         "no recovery point of crm-new",
         "3 new VMs on 2 hosts",
-        "data-part=\"to-a2\">kvm-09<",
     ] {
         assert!(page.contains(part), "{part} is missing in {page}");
     }
@@ -111,7 +115,7 @@ async fn a_damaged_point_gives_way_to_an_older_one() {
         points,
         ..v1::ListPointsResponse::default()
     };
-    let cluster = cluster(vec![item("a1", "db")])
+    let cluster = older_cluster(vec![item("a1", "db")])
         .answers("GetPoint", &point("b9", true))
         .answers("ListPoints", &list(vec![point("b9", true), point("b8", false)]));
     let page = html(show(cluster.ask("all=1")).await);
@@ -130,7 +134,7 @@ async fn a_damaged_point_gives_way_to_an_older_one() {
 
 #[tokio::test]
 async fn two_items_of_one_name_get_folders_of_their_own_on_one_host() {
-    let cluster = cluster(vec![item("a1", "web"), item("a2", "web")]);
+    let cluster = older_cluster(vec![item("a1", "web"), item("a2", "web")]);
     start(cluster.ask(&format!("{KEY}&all=1&to=kvm-09&folder=/vm/")))
         .await
         .unwrap();
@@ -141,7 +145,7 @@ async fn two_items_of_one_name_get_folders_of_their_own_on_one_host() {
 }
 
 #[tokio::test]
-async fn the_most_important_policy_goes_first_and_the_form_remembers_who_has_room() {
+async fn the_most_important_policy_goes_first() {
     let mut erp = item("a2", "erp");
     erp.spec.as_mut().unwrap().policy = String::from("gold");
     let gold = v1::Policy {
@@ -156,8 +160,8 @@ async fn the_most_important_policy_goes_first_and_the_form_remembers_who_has_roo
         policies: vec![gold],
         ..v1::ListPoliciesResponse::default()
     };
-    let cluster = cluster(vec![item("a1", "db"), erp]).answers("ListPolicies", &policies);
-    let form = format!("{KEY}&all=1&on=100+kvm-21");
+    let cluster = older_cluster(vec![item("a1", "db"), erp]).answers("ListPolicies", &policies);
+    let form = format!("{KEY}&all=1&to=kvm-21");
     start(cluster.ask(&form)).await.unwrap();
     let asked: Vec<v1::StartRestoreRequest> = cluster.asked("StartRestore");
     let told: Vec<(&str, &str)> = asked
@@ -170,44 +174,53 @@ async fn the_most_important_policy_goes_first_and_the_form_remembers_who_has_roo
 }
 
 #[tokio::test]
-async fn hosts_that_do_not_take_the_items_get_none() {
-    let refused = v1::RestorePlan {
-        refused: String::from("this host has no libvirt"),
-        ..v1::RestorePlan::default()
+async fn one_mass_restore_takes_all_items_to_the_other_hypervisors() {
+    let started = v1::MassRestore {
+        id: 7,
+        ..v1::MassRestore::default()
     };
-    let items = || vec![item("a1", "db"), item("a2", "web")];
-    let page = html(plan(cluster(items()).ask("all=1&on=100+gone")).await);
-    assert!(page.contains("value=\"? kvm-07\"") && !page.contains("gone"), "{page}");
-    // Where all refuse, the page says why.
-    let nowhere = cluster(items()).answers("PlanRestore", &refused);
-    let page = html(plan(nowhere.ask("all=1")).await);
+    let cluster = cluster(vec![item("a1", "db"), item("a2", "web")]).answers("StartMassRestore", &started);
+    let form = format!("{KEY}&all=1&host=kvm-14&at=2026-12-19T12:00&clean=1");
+    let begun = start(cluster.ask(&form)).await.unwrap();
+    assert!(matches!(begun, Reply::Go(to) if to == mass_restore_url(7)));
+    let asked = cluster.asked::<v1::MassRestoreRequest>("StartMassRestore").remove(0);
+    assert_eq!(asked.items, ["a1", "a2"]);
+    assert_eq!(asked.hosts, ["kvm-07", "kvm-09"]);
     assert!(
-        page.contains("this host has no libvirt") && page.contains("? kvm-09"),
-        "{page}"
+        asked.last_clean && asked.at.starts_with("2026-12-19T11:00:59"),
+        "{asked:?}"
     );
+    assert_eq!(asked.restore.unwrap().path, IMAGES);
+    assert!(cluster.asked::<v1::StartRestoreRequest>("StartRestore").is_empty());
 }
 
 #[tokio::test]
-async fn the_plan_adds_up_what_workers_say() {
-    let planned = v1::RestorePlan {
-        disks: vec![v1::DiskPlan {
-            bytes_fetched: 10 << 30,
-            ..v1::DiskPlan::default()
-        }],
-        seconds: 300,
-        ..v1::RestorePlan::default()
+async fn the_plan_has_each_place_and_obstacle_and_the_totals() {
+    let planned = |id: &str, host: &str, why: &str| v1::MassRestoreItem {
+        item_id: id.to_owned(),
+        host: host.to_owned(),
+        why: why.to_owned(),
+        ..v1::MassRestoreItem::default()
     };
-    let many = (0..20)
-        .map(|at| item(&format!("a{at}"), &format!("web-{at}")))
-        .collect();
-    let cluster = cluster(many).answers("PlanRestore", &planned);
+    let preview = v1::MassRestore {
+        items: vec![
+            planned("a1", "", "this host has no libvirt"),
+            planned("a2", "kvm-09", ""),
+        ],
+        bytes_fetched: 80 << 30,
+        seconds: 3000,
+        unchecked: 1,
+        ..v1::MassRestore::default()
+    };
+    let cluster = cluster(vec![item("a1", "db"), item("a2", "web")]).answers("PlanMassRestore", &preview);
     let page = html(plan(cluster.ask("all=1")).await);
-    // Each of two hosts has four of the eight, and they take 20 minutes. All take 50.
     for part in [
         "80.0 GiB",
-        "Workers checked 8 of 20.",
+        "Workers checked 1 of 2.",
         "about 50 min",
-        "Restore 20 items",
+        "Restore 2 items",
+        "this host has no libvirt",
+        "data-part=\"to-a2\">kvm-09<",
     ] {
         assert!(page.contains(part), "{part} is missing in {page}");
     }

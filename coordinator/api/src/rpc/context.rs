@@ -50,6 +50,7 @@ pub struct Services {
     pub(crate) traces: Arc<Traces>,
     /// Pending host probes.
     pub(crate) looks: Arc<HostProbes>,
+    pub(crate) previews: Arc<super::admin::mass_restores::PreviewAnswers>,
     /// Keys that commands lend to the standalone node.
     pub(crate) lent: Arc<LentKeys>,
     /// Keys that key managers lend.
@@ -88,6 +89,7 @@ impl Services {
             turn: Arc::default(),
             traces: Arc::default(),
             looks: Arc::default(),
+            previews: Arc::default(),
             census: Arc::default(),
             loans: Arc::new(KeyLoans::new(Default::default(), Arc::new(|_, _| None))),
         }

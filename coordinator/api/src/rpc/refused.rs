@@ -45,6 +45,8 @@ pub enum Refused {
         "jobs still check the stores, and nothing was changed yet; send the request again with the same idempotency key"
     )]
     Checking,
+    #[error("{0} needs coordinators of a newer version, and some are not upgraded yet")]
+    NotUpgraded(&'static str),
     /// The random generator or an operation with the cluster key failed.
     #[error("could not {doing}: {why}")]
     Secrets {
@@ -104,6 +106,7 @@ impl Refused {
             Self::OtherChange | Self::Disks { .. } => failure::Kind::Invalid,
             Self::VaultUnreadable { kind, .. } => *kind,
             Self::ReusedKey => failure::Kind::Fenced,
+            Self::NotUpgraded(_) => failure::Kind::Unsupported,
             Self::NotOwn { .. } | Self::Key(_) => failure::Kind::Denied,
             Self::Node(NodeError::Refused(refusal)) => refusal.kind(),
             Self::Node(_) | Self::Busy { .. } | Self::Checking => failure::Kind::Retry,

@@ -14,7 +14,9 @@ use tresor_coordinator_leader::plans::Plans;
 use tresor_coordinator_leader::presence::Presence;
 use tresor_coordinator_leader::slots::SlotBalancer;
 use tresor_coordinator_leader::timing::Timing;
-use tresor_coordinator_leader::{backup_copies, certificates, copies, departures, hosts, pass, rules, sweeps};
+use tresor_coordinator_leader::{
+    backup_copies, certificates, copies, departures, hosts, mass_restores, pass, rules, sweeps,
+};
 use tresor_coordinator_raft::raft::{
     self, ChangeLost, Config, Core, CoreError, NotChanged, NotProposed, NotRead, NotTransferred, Outgoing, Refused,
     SendSnapshot, Ticket,
@@ -445,6 +447,7 @@ impl<T: Tables> Driver<T> {
                         state, plans, presence, at, now.ms,
                     ));
                 }
+                commands.extend(mass_restores::due(state, presence, at, now.ms));
                 commands.extend(pass::catalogues_due(state, presence.lent(), at));
                 commands.extend(certificates::used_certificates(state, presence, at));
                 commands

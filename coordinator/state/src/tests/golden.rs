@@ -106,7 +106,11 @@ fn entries_of_every_kind_are_encoded_as_they_were() {
     assert_eq!(
         kinds,
         (0..KINDS)
-            .chain([CommandKind::AcceptRisk as u8, CommandKind::SetPrices as u8])
+            .chain([
+                CommandKind::AcceptRisk as u8,
+                CommandKind::SetPrices as u8,
+                CommandKind::MassRestore as u8
+            ])
             .collect()
     );
 }

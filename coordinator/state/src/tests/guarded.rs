@@ -19,7 +19,7 @@ const HARMLESS: &str = "AddChannel AddEphemeralWorker AddMember AddStandby AddVa
     AdoptTagged BelieveClock Cancel \
     Complete ConfirmKeyCopy CountList CreatePolicy DatePoints DeclineMachine Divide DoubtStore Drain \
     DropGivenUp EndSweep EndVisit ExpireLease Fail Found GrantSlots KeepLog Lease LeaveOut \
-    MoveVault Note NoteCertificates NoteCopied NoteDeleted NoteHosts NoteSent NoteStore NoteTested \
+    MassRestore MoveVault Note NoteCertificates NoteCopied NoteDeleted NoteHosts NoteSent NoteStore NoteTested \
     Observe RaiseVersion RecordDrill Register RemoveLimit RemovePolicy RemoveRule RemoveWorker \
     ReportFindings RevokeToken SetItemDrills SetLimit SetPrices ShowPoint StartVisit StopExpiry Tell \
     TurnClockBack Unprotect";
@@ -53,6 +53,7 @@ fn every_command_is_marked_as_guarded_or_harmless() {
                         store: 0,
                         pricing: None,
                     },
+                    CommandKind::MassRestore => Command::MassRestore(crate::mass_restores::MassChange::Cancel(1)),
                     _ => dice.command(*kind as u8),
                 },
             };

@@ -40,6 +40,7 @@ mod stores;
 mod story;
 mod sweeps;
 mod tokens;
+mod unfinished_backups;
 mod vaults;
 mod verify_results;
 

@@ -62,7 +62,10 @@ impl JobKind for RestoreJob {
     }
 
     fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
-        self.target.message(grant.state, self.point).map(Message::Restore)
+        Ok(Message::Restore(granted(
+            grant,
+            self.target.message(grant.state, self.point)?,
+        )))
     }
 
     fn complete(&self, _: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
@@ -122,7 +125,7 @@ impl JobKind for MachineRestoreJob {
     }
 
     fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
-        self.message(grant.state).map(Message::RestoreMachine)
+        Ok(Message::RestoreMachine(granted(grant, self.message(grant.state)?)))
     }
 
     fn complete(&self, _: &mut State, done: &Completed<'_>) -> Result<AttemptEnding, Refusal> {
@@ -210,7 +213,8 @@ pub struct RestoreTarget {
 }
 
 impl MachineTarget {
-    fn message(&self) -> v1::MachineTarget {
+    #[doc(hidden)]
+    pub fn message(&self) -> v1::MachineTarget {
         v1::MachineTarget {
             name: self.name.clone(),
             same_identity: self.same_identity,
@@ -258,11 +262,19 @@ impl RestoreTarget {
             allow_damage: format.allows_damage,
             allow_backing: stored_texts::allows_backing(&self.format),
             rollback: None,
+            is_repeated: false,
             overwrite: self.overwrite,
             in_place: self.in_place,
             machine: None,
             exclude_disks: DiskPattern::texts(state.excluded_disks(state.source_of(point.item).unwrap_or(point.item))),
         })
+    }
+}
+
+fn granted(grant: &Grant<'_>, work: v1::RestoreWork) -> v1::RestoreWork {
+    v1::RestoreWork {
+        is_repeated: grant.state.is_restore_repeated(grant.session.job),
+        ..work
     }
 }
 

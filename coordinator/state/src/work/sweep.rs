@@ -138,5 +138,6 @@ fn sweep(state: &State, vault: VaultId, begin: u64, part: SweepPart) -> Result<v
         urgent: spec.is_urgent,
         returned: state.keeps_all(vault),
         locked: locked.collect(),
+        spared: Vec::from_iter(state.spared_sessions(vault, spec).iter().map(|session| session.0)),
     })
 }

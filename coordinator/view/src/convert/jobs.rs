@@ -122,6 +122,7 @@ pub fn job(state: &State, id: JobId, job: &Job, progress: Option<&JobProgress>) 
         report: None,
         machines: machines_of_job(state, job),
         served: progress.served,
+        retried_error: progress.retried_error,
         suspect: point
             .and_then(|point| crate::intruder::suspect_point(state, point))
             .unwrap_or_default(),

@@ -269,7 +269,7 @@ pub fn why_no_log(state: &State, attempt: &Attempt, heard: Option<(Time, LastPro
     };
     let worker = convert::worker_name(state, attempt.worker);
     let Some(ended) = attempt.ended else {
-        return format!("it is still running, and worker {worker} reports its log at the end{last}");
+        return format!("it is still running, and worker {worker} has not sent its log{last}");
     };
     // A log that arrived is deleted only with all older ones, when all together need too much space.
     let is_old = state.oldest_log().is_some_and(|oldest| attempt.epoch < oldest);

@@ -90,6 +90,7 @@ pub(super) fn told(seen: ClusterView<'_>, items: &Items) -> Vec<(WarningTopic, S
     tell(WarningTopic::Cluster, &|said| machines(seen, said));
     tell(WarningTopic::Cluster, &|said| disks(seen, said));
     tell(WarningTopic::Cluster, &|said| unfinished::sentences(seen, said));
+    tell(WarningTopic::Vault, &|said| unfinished::backups(seen, said));
     tell(WarningTopic::Wait, &|said| waiting(seen, said));
     tell(WarningTopic::Cluster, &|said| policies(seen, said));
     tell(WarningTopic::Cluster, &|said| drill_hosts(seen, said));

@@ -1,10 +1,12 @@
-//! Names the disks of unfinished in-place restores, and the commands that finish them.
+//! Names unfinished work: the disks of in-place restores, the partial files of others, and backups that need several attempts.
 
 use tresor_coordinator_leader::unfinished::UnfinishedDisk;
 use tresor_coordinator_state::State;
-use tresor_vocabulary::shell;
+use tresor_coordinator_state::unfinished_backups::UnfinishedBackup;
+use tresor_vocabulary::{human, shell};
 
 use super::ClusterView;
+use crate::convert;
 
 /// Most disks that are named per host. The rest are only counted.
 const NAMED_MAX: usize = 5;
@@ -24,6 +26,55 @@ pub(super) fn sentences(seen: ClusterView<'_>, said: &mut Vec<String>) {
                 others.len()
             ));
         }
+    }
+    let files = Vec::from_iter(seen.presence.unfinished.partial_files(seen.state));
+    said.extend(files.iter().take(NAMED_MAX).map(|(host, file)| {
+        format!(
+            "an interrupted restore has left {} in {} on {host}. The next restore to {} continues it; else delete it",
+            human::size(file.bytes),
+            file.path,
+            file.target
+        )
+    }));
+    if files.len() > NAMED_MAX {
+        let rest = files[NAMED_MAX..]
+            .iter()
+            .fold(0, |sum: u64, (_, file)| sum.saturating_add(file.bytes));
+        let more = human::many(files.len() - NAMED_MAX, "more partial file");
+        said.push(format!(
+            "interrupted restores have left {more}, with {}",
+            human::size(rest)
+        ));
+    }
+}
+
+/// Says how far the backups have come that an attempt has left unfinished.
+pub(super) fn backups(seen: ClusterView<'_>, said: &mut Vec<String>) {
+    let state = seen.state;
+    let is_interrupted = |row: &UnfinishedBackup| row.sessions.iter().any(|id| !state.sessions().contains(id));
+    let rows = Vec::from_iter(state.unfinished_backups().filter(|(.., row)| is_interrupted(row)));
+    for (vault, item, row) in rows.iter().take(NAMED_MAX) {
+        let source = state.source_of(*item);
+        let what = match (state.newest_point(*item), source) {
+            (None, None) => "first backup",
+            (None, Some(_)) => "first backup copy",
+            (Some(_), None) => "backup",
+            (Some(_), Some(_)) => "backup copy",
+        };
+        let percent = (u128::from(row.last.done) * 100).checked_div(row.last.total.into());
+        said.push(format!(
+            "the {what} of {} has reached {} % in {}, and has stored about {} in vault {}. The next attempt reuses that until {:.0}",
+            convert::item_name(state, source.unwrap_or(*item)),
+            percent.unwrap_or(0).min(99),
+            human::many(row.sessions.len(), "attempt"),
+            human::size(row.bytes_stored()),
+            convert::vault_name(state, *vault),
+            row.spared_until().timestamp()
+        ));
+    }
+    if rows.len() > NAMED_MAX {
+        let more = human::many(rows.len() - NAMED_MAX, "more item");
+        said.push(format!("unfinished backups have also stored data of {more}"));
     }
 }
 

@@ -4,6 +4,7 @@ mod checks;
 mod commands;
 mod cures;
 mod faults;
+pub(crate) mod long_backup;
 mod setup;
 mod store_commands;
 
@@ -73,30 +74,7 @@ fn accepted<T>(answer: Result<T, Box<Status>>) -> Option<T> {
 
 /// Plays the steps of a story. Its ending is the recovery from all faults.
 pub(crate) fn play(seed: u64, story: &Story, folder: &Path, has_ending: bool) -> Result<(), Failure> {
-    let mut world = World::new(seed, story.has_versioned_stores);
-    let guests = Guests::new(folder, &mut Random::seeded(seed));
-    trace::remark(&format!(
-        "a cluster begins; coordinators: {}, workers: 2",
-        story.coordinators
-    ));
-    // The hosts are never dropped, because that would only take time.
-    let operator = Box::leak(Box::new(Operator {
-        story,
-        cluster: Cluster::found(&mut world, folder.join("cluster-0"), story.coordinators),
-        oracle: Oracle::new(&world.stores, guests, story.kept),
-        world,
-        folder: folder.to_owned(),
-        made: 0,
-        tended_store: String::new(),
-        has_host_faults: false,
-        has_store_troubles: false,
-        awaits_resync: false,
-        has_just_recovered: false,
-        is_idle: true,
-        calm_since_ms: 0,
-        cluster_backup: None,
-    }));
-    operator.set_up();
+    let operator = Operator::begin(seed, story, folder);
     for step in &story.steps {
         operator.take(*step)?;
     }
@@ -106,7 +84,36 @@ pub(crate) fn play(seed: u64, story: &Story, folder: &Path, has_ending: bool) ->
     }
 }
 
-impl Operator<'_> {
+impl<'a> Operator<'a> {
+    /// Founds a cluster with its vaults and items.
+    fn begin(seed: u64, story: &'a Story, folder: &Path) -> &'a mut Self {
+        let mut world = World::new(seed, story.has_versioned_stores);
+        let guests = Guests::new(folder, &mut Random::seeded(seed));
+        trace::remark(&format!(
+            "a cluster begins; coordinators: {}, workers: 2",
+            story.coordinators
+        ));
+        // The hosts are never dropped, because that would only take time.
+        let operator = Box::leak(Box::new(Operator {
+            story,
+            cluster: Cluster::found(&mut world, folder.join("cluster-0"), story.coordinators),
+            oracle: Oracle::new(&world.stores, guests, story.kept),
+            world,
+            folder: folder.to_owned(),
+            made: 0,
+            tended_store: String::new(),
+            has_host_faults: false,
+            has_store_troubles: false,
+            awaits_resync: false,
+            has_just_recovered: false,
+            is_idle: true,
+            calm_since_ms: 0,
+            cluster_backup: None,
+        }));
+        operator.set_up();
+        operator
+    }
+
     fn take(&mut self, step: Step) -> Result<(), Failure> {
         let random = &mut Random::seeded(step.seed);
         match step.action {

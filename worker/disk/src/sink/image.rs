@@ -1,8 +1,10 @@
 //! Writes images through our own `qemu-nbd`. Only plain raw disks and most new qcow2 images do without it.
 
+mod resume;
+
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
@@ -14,6 +16,7 @@ use tresor_worker_nbd::NbdError;
 
 use super::new_file::NewFile;
 use super::raw::is_device;
+use super::temporary::Tag;
 use super::warnings::Warnings;
 use super::writeback::Writeback;
 use super::{DiskAccess, DiskSink, Extent, SinkError, SinkSpec, check_range, clone, dependent_images, look_for_users};
@@ -27,6 +30,8 @@ const VMDK_MAX: u64 = 62 << 40;
 const SECTOR: u64 = 512;
 /// Azure takes disks of whole MiB only.
 const AZURE_UNIT: u64 = 1 << 20;
+/// QEMU keeps the tables of a new image in memory. It writes them after so many bytes, so that a kill loses no more.
+const TABLES_EVERY: u64 = 16 << 20;
 
 #[derive(Debug)]
 pub(super) struct ImageSink {
@@ -38,6 +43,8 @@ pub(super) struct ImageSink {
     patch: Mutex<Option<VhdxPatch>>,
     export: QemuExport,
     writeback: Arc<Writeback>,
+    /// The bytes written so far, if a later restore may continue the image.
+    resumable_bytes: Option<AtomicU64>,
     /// The image file, for writeback hints and fsync. `finish` and `abandon` close it.
     file: Mutex<Option<Arc<File>>>,
     /// The unpublished new file. Writers share the lock. `finish` holds it exclusively until done, even if its future is dropped.
@@ -51,6 +58,10 @@ pub(super) struct ImageSink {
 
 impl ImageSink {
     pub(super) async fn create(spec: &SinkSpec) -> Result<Self, SinkError> {
+        Self::create_tagged(spec, Tag::random()).await
+    }
+
+    async fn create_tagged(spec: &SinkSpec, tag: Tag) -> Result<Self, SinkError> {
         let format = spec.format();
         let unsupported = |why| SinkError::Unsupported {
             path: spec.path.clone(),
@@ -67,16 +78,13 @@ impl ImageSink {
             return Err(unsupported("this format has room for at most 62 TiB"));
         }
         let asked = spec.clone();
-        let new = blocking(move || NewFile::create(&asked)).await?;
+        let new = blocking(move || NewFile::create_tagged(&asked, tag)).await?;
         let failed = |source| failed(&spec.path, source);
         let size = whole(format, spec.size);
         qemu::create(&new.temporary, format, size, spec.secret.as_ref())
             .await
             .map_err(failed)?;
-        let node = Node {
-            vhd: (format == DiskFormat::VhdFixed).then_some(VhdSize::Fixed(size)),
-            ..Node::file(&new.temporary, format).with_secret(spec.secret.as_ref())
-        };
+        let node = node_of_new(spec, &new);
         let export = QemuExport::open(&node, Access::Fill).await.map_err(failed)?;
         let file = new
             .file
@@ -162,6 +170,7 @@ impl ImageSink {
             patch: Mutex::default(),
             export,
             writeback: Arc::default(),
+            resumable_bytes: None,
             file: Mutex::new(Some(Arc::new(file))),
             new: Arc::new(RwLock::new(new)),
             closed: AtomicBool::new(false),
@@ -205,6 +214,14 @@ impl ImageSink {
             return Err(SinkError::Finished(self.path.clone()));
         }
         Ok(())
+    }
+}
+
+fn node_of_new(spec: &SinkSpec, new: &NewFile) -> Node {
+    let format = spec.format();
+    Node {
+        vhd: (format == DiskFormat::VhdFixed).then_some(VhdSize::Fixed(whole(format, spec.size))),
+        ..Node::file(&new.temporary, format).with_secret(spec.secret.as_ref())
     }
 }
 
@@ -299,6 +316,13 @@ impl DiskSink for ImageSink {
         let _open = self.new.read().await;
         self.check_open()?;
         if let Err(error) = self.export.client.write(offset, data).await {
+            return Err(self.failed(error).await);
+        }
+        let before = self.resumable_bytes.as_ref();
+        let before = before.map(|bytes| bytes.fetch_add(length, Ordering::Relaxed));
+        if before.is_some_and(|before| before / TABLES_EVERY != (before + length) / TABLES_EVERY)
+            && let Err(error) = self.export.client.flush().await
+        {
             return Err(self.failed(error).await);
         }
         if self.durable {

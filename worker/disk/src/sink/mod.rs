@@ -1,6 +1,7 @@
 //! Targets for disks: raw files, block devices, new qcow2 images, and other images through QEMU.
 //!
 //! Read [`DiskSink`], then `raw`, `qcow2` and `image`. `new_file` publishes files by a final rename, and `clone` starts one as a reflink of the target.
+//! `resume` continues the temporary file of an interrupted restore.
 
 mod access;
 mod clone;
@@ -13,6 +14,8 @@ mod new_file;
 mod owner;
 mod qcow2;
 mod raw;
+mod resume;
+mod temporary;
 mod warnings;
 mod writeback;
 
@@ -39,6 +42,11 @@ use new_file::NewFile;
 use qcow2::Qcow2Sink;
 use raw::RawSink;
 pub use raw::is_device;
+#[doc(hidden)]
+pub use resume::{PartialFile, create_or_resume};
+pub(crate) use temporary::has_writer;
+#[doc(hidden)]
+pub use temporary::{remove_partial_file, space_of_temporary_files};
 pub use tresor_worker_host::extent::Extent;
 use warnings::Warnings;
 

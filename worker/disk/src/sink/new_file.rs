@@ -1,40 +1,21 @@
 //! A file that gets its name only when it is complete.
-//!
-//! Until then it is called `.<name>.tresor-<random>.new`, in the same directory. Its writer holds a lock on one byte far
-//! beyond its end. A file without that lock was left by a killed process. The next restore to the same target deletes it.
-//!
-//! This is not `flock`, because over NFS that becomes a lock on all bytes (flock(2), NOTES). QEMU locks some of these
-//! bytes itself, and then could not make an image.
+//! [`super::temporary`] has its name and its lock until then.
 
-use std::ffi::{OsStr, OsString};
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io;
-use std::ops::RangeInclusive;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rustix::fs::{CWD, FlockOperation, RenameFlags};
+use rustix::fs::{Advice, CWD, RenameFlags};
 use rustix::io::Errno;
-use tresor_vocabulary::ids::{hex, random_bytes};
-use tresor_worker_host::byte_locks::{self, ByteLockMode};
 
-use super::owner;
+use super::temporary::{self, MODE, Tag, is_at};
 use super::warnings::Warnings;
-use super::{SinkError, SinkSpec, dependent_images};
+use super::{SinkError, SinkSpec, dependent_images, owner};
 use crate::source::{DiskFormat, FormatHint, in_use};
 
-/// How many bytes of the target's name the temporary name keeps. File names have at most 255.
-const NAME_KEPT: usize = 200;
-/// The suffix of temporary names. Earlier versions locked files without this suffix by `flock`, and would mistake ours for abandoned.
-const ENDING: &[u8] = b".new";
-/// A disk contains secrets, so its owner decides who else may read it.
-const MODE: u32 = 0o600;
-/// The byte that the writer locks; it lies beyond the end of any disk.
-const WORKED_ON: RangeInclusive<i64> = 1 << 62..=1 << 62;
-
-/// A file under construction. It is removed if dropped before it is published.
+/// A file under construction. By default it is removed if dropped before it is published.
 #[derive(Debug)]
 pub(super) struct NewFile {
     pub(super) file: File,
@@ -43,14 +24,15 @@ pub(super) struct NewFile {
     pub(super) warnings: Warnings,
     /// For a clone: the original file, which stays marked as in use while this is open.
     pub(super) replaces: Option<File>,
+    /// Whether a drop leaves the file alone, because it is published or a later restore may continue it.
+    pub(super) stays: bool,
     path: PathBuf,
     overwrite: bool,
-    published: bool,
 }
 
 impl Drop for NewFile {
     fn drop(&mut self) {
-        if !self.published {
+        if !self.stays {
             let _ = std::fs::remove_file(&self.temporary);
         }
     }
@@ -58,54 +40,62 @@ impl Drop for NewFile {
 
 impl NewFile {
     pub(super) fn create(spec: &SinkSpec) -> Result<Self, SinkError> {
-        let (path, overwrite) = (spec.path.as_path(), spec.overwrite);
-        let failed = |operation| move |source| SinkError::from_io(operation, path, source);
-        let name = path.file_name().ok_or_else(|| SinkError::NotADisk(path.to_owned()))?;
-        let absolute = std::path::absolute(path).map_err(failed("create"))?;
-        let folder = absolute.parent().unwrap_or(Path::new("/"));
-        if !folder.is_dir() {
-            return Err(SinkError::NoFolder(folder.to_owned()));
-        }
-        match std::fs::symlink_metadata(path) {
-            Ok(_) if !overwrite => return Err(SinkError::Exists(path.to_owned())),
-            Ok(found) if found.is_file() => {
-                refuse_used(path, |file| in_use::user(file, spec.format()))?;
-                dependent_images::refuse(spec)?;
-            }
-            Ok(_) => return Err(SinkError::NotADisk(path.to_owned())),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(SinkError::from_io("create", path, error)),
-        }
-        let prefix = prefix(name);
-        remove_abandoned(folder, &prefix);
+        Self::create_tagged(spec, Tag::random())
+    }
+
+    /// Creates an empty file, and removes the target's leftover files.
+    pub(super) fn create_tagged(spec: &SinkSpec, tag: Tag) -> Result<Self, SinkError> {
+        let target = check_target(spec)?;
+        temporary::remove_abandoned(&target);
         loop {
-            let temporary = folder.join(temporary_name(&prefix));
+            let temporary = target.with_file_name(temporary::name(&target, tag));
             let file = File::options()
                 .read(true)
                 .write(true)
                 .create_new(true)
                 .mode(MODE)
                 .open(&temporary)
-                .map_err(failed("create"))?;
-            // Another process's cleanup holds the lock, or has removed the file. Retry with another name.
-            let is_taken = matches!(byte_locks::lock(&file, &WORKED_ON, ByteLockMode::Alone), Ok(false));
+                .map_err(|source| SinkError::from_io("create", &spec.path, source))?;
+            // Another process holds the lock, or has removed the file. Retry with another name.
+            let is_taken = matches!(temporary::lock(&file), Ok(false));
             let is_gone = match rustix::fs::fstat(&file) {
                 Ok(stat) => stat.st_nlink == 0,
                 // NFS reports a removed file as stale.
                 Err(error) => error == Errno::STALE,
             };
-            if is_taken || is_gone {
-                continue;
+            // Another restore may have adopted the file before our lock, and written to it.
+            let is_used = || file.metadata().is_ok_and(|found| found.len() > 0);
+            if !is_taken && !is_gone && !is_used() {
+                return Ok(Self::of(spec, file, temporary));
             }
-            return Ok(Self {
-                file,
-                temporary,
-                warnings: Warnings::default(),
-                replaces: None,
-                path: path.to_owned(),
-                overwrite,
-                published: false,
-            });
+        }
+    }
+
+    /// Takes over a leftover file with this tag, and removes the target's other ones. `None` if no such file is usable.
+    pub(super) fn adopt(spec: &SinkSpec, tag: Tag) -> Result<Option<Self>, SinkError> {
+        let target = check_target(spec)?;
+        let Some((file, path)) = temporary::adopt(spec, &target, tag) else {
+            return Ok(None);
+        };
+        let mut new = Self::of(spec, file, path);
+        // ◆ After a failed writeback, the page cache has data that the disk lacks. The comparison must read the disk.
+        if new.file.sync_all().is_err() || rustix::fs::fadvise(&new.file, 0, None, Advice::DontNeed).is_err() {
+            return Ok(None);
+        }
+        new.stays = true;
+        temporary::remove_abandoned(&target);
+        Ok(Some(new))
+    }
+
+    fn of(spec: &SinkSpec, file: File, temporary: PathBuf) -> Self {
+        Self {
+            file,
+            temporary,
+            warnings: Warnings::default(),
+            replaces: None,
+            stays: false,
+            path: spec.path.clone(),
+            overwrite: spec.overwrite,
         }
     }
 
@@ -153,7 +143,7 @@ impl NewFile {
             }
             renamed => renamed.map_err(|e| failed("rename", e.into()))?,
         }
-        self.published = true;
+        self.stays = true;
         if durable {
             let folder = self.temporary.parent().unwrap_or(Path::new("/"));
             File::open(folder)
@@ -169,12 +159,26 @@ impl NewFile {
     }
 }
 
-/// Whether a path refers to this file's inode.
-fn is_at(file: &File, path: &Path) -> bool {
-    let identity = |found: Metadata| (found.dev(), found.ino());
-    let ours = file.metadata().map(identity);
-    let there = std::fs::symlink_metadata(path).map(identity);
-    matches!((ours, there), (Ok(ours), Ok(there)) if ours == there)
+/// Refuses a target that a new file must not get. Returns its absolute path.
+fn check_target(spec: &SinkSpec) -> Result<PathBuf, SinkError> {
+    let path = spec.path.as_path();
+    path.file_name().ok_or_else(|| SinkError::NotADisk(path.to_owned()))?;
+    let absolute = std::path::absolute(path).map_err(|source| SinkError::from_io("create", path, source))?;
+    let folder = absolute.parent().unwrap_or(Path::new("/"));
+    if !folder.is_dir() {
+        return Err(SinkError::NoFolder(folder.to_owned()));
+    }
+    match std::fs::symlink_metadata(path) {
+        Ok(_) if !spec.overwrite => return Err(SinkError::Exists(path.to_owned())),
+        Ok(found) if found.is_file() => {
+            refuse_used(path, |file| in_use::user(file, spec.format()))?;
+            dependent_images::refuse(spec)?;
+        }
+        Ok(_) => return Err(SinkError::NotADisk(path.to_owned())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(SinkError::from_io("create", path, error)),
+    }
+    Ok(absolute)
 }
 
 /// Refuses the rename if the target is no longer the cloned file, or has a writer despite our in-use mark.
@@ -224,50 +228,13 @@ fn changed_format(path: &Path, new: &File) -> Option<String> {
     })
 }
 
-fn prefix(name: &OsStr) -> Vec<u8> {
-    let name = name.as_bytes();
-    [b".", &name[..name.len().min(NAME_KEPT)], b".tresor-"].concat()
-}
-
-fn temporary_name(prefix: &[u8]) -> OsString {
-    let mut name = prefix.to_vec();
-    name.extend(hex(&random_bytes::<8>()).into_bytes());
-    name.extend(ENDING);
-    OsString::from_vec(name)
-}
-
-/// Removes this target's temporary files that killed processes left behind. Errors are ignored.
-fn remove_abandoned(folder: &Path, prefix: &[u8]) {
-    let Ok(entries) = std::fs::read_dir(folder) else { return };
-    for entry in entries.flatten() {
-        let name = entry.file_name();
-        let Some(rest) = name.as_bytes().strip_prefix(prefix) else {
-            continue;
-        };
-        let ours = rest.strip_suffix(ENDING);
-        let random = ours.unwrap_or(rest);
-        if random.len() != 16 || !random.iter().all(u8::is_ascii_hexdigit) {
-            continue;
-        }
-        // Open it to write. A file that is open only for reading cannot get an exclusive lock, and over NFS not even by `flock`.
-        let Ok(file) = File::options().read(true).write(true).open(entry.path()) else {
-            continue;
-        };
-        let is_abandoned = match ours {
-            Some(_) => matches!(byte_locks::lock(&file, &WORKED_ON, ByteLockMode::Alone), Ok(true)),
-            // An earlier version of the program made it, and may still work on it.
-            None => rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok(),
-        };
-        if is_abandoned {
-            let _ = std::fs::remove_file(entry.path());
-        }
-    }
-}
-
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
-    use std::os::unix::fs::FileExt;
+    use std::ops::RangeInclusive;
+    use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+
+    use rustix::fs::FlockOperation;
 
     use super::*;
 
@@ -331,7 +298,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("web.img");
         let mut killed = create(&path, false);
-        killed.published = true;
+        killed.stays = true;
         let left = killed.temporary.clone();
         drop(killed);
         let before = folder.path().join(".web.img.tresor-0123456789abcdef");
@@ -343,6 +310,32 @@ mod tests {
         let second = create(&path, false);
         assert!(!left.exists() && !before.exists());
         assert!(first.temporary.exists() && second.temporary.exists() && held.exists());
+    }
+
+    #[test]
+    fn only_a_private_unlocked_file_with_our_tag_is_adopted() {
+        let folder = tempfile::tempdir().unwrap();
+        let spec = SinkSpec::new(folder.path().join("web.img"), 4096);
+        let tag = Tag::of(&spec, "raw");
+        let adopt = |tag| NewFile::adopt(&spec, tag).unwrap().map(|new| new.temporary.clone());
+        let mut first = NewFile::create_tagged(&spec, tag).unwrap();
+        first.stays = true;
+        let path = first.temporary.clone();
+        assert_eq!(adopt(tag), None, "it has a writer");
+        drop(first);
+        assert_eq!(adopt(Tag::of(&SinkSpec::new(&spec.path, 8192), "raw")), None);
+        assert_eq!(adopt(tag), Some(path.clone()));
+
+        let second_name = folder.path().join("link");
+        std::fs::hard_link(&path, &second_name).unwrap();
+        assert_eq!(adopt(tag), None, "it has two names");
+        std::fs::remove_file(&second_name).unwrap();
+        std::fs::set_permissions(&path, PermissionsExt::from_mode(0o666)).unwrap();
+        assert_eq!(adopt(tag), None, "others may write to it");
+        std::fs::set_permissions(&path, PermissionsExt::from_mode(MODE)).unwrap();
+        std::fs::rename(&path, &second_name).unwrap();
+        std::os::unix::fs::symlink(&second_name, &path).unwrap();
+        assert_eq!(adopt(tag), None, "it is a link to another file");
     }
 
     #[test]

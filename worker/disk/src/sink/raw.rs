@@ -16,11 +16,12 @@ use tresor_worker_host::blocking::{blocking, lock};
 
 use super::direct::DirectWriter;
 use super::new_file::NewFile;
+use super::temporary::Tag;
 use super::warnings::Warnings;
 use super::writeback::Writeback;
-use super::{DiskSink, Extent, SinkError, SinkSpec, check_range, clone, dependent_images, look_for_users};
+use super::{DiskSink, Extent, PartialFile, SinkError, SinkSpec, check_range, clone, dependent_images, look_for_users};
 use crate::device;
-use crate::source::{DiskFormat, in_use};
+use crate::source::{DiskFormat, data_extents, in_use};
 
 /// Buffers per `pwritev` call; the kernel allows 1024.
 const PIECES_MAX: usize = 512;
@@ -93,21 +94,36 @@ impl RawSink {
         Ok(Self::new(spec, Target::new(new, spec.durable), true, false, warnings))
     }
 
-    /// Creates an empty file for an image. It grows with its writes.
-    pub(super) fn create_growing(spec: &SinkSpec) -> Result<Self, SinkError> {
-        let new = NewFile::create(spec)?;
+    /// See [`super::create_or_resume`].
+    pub(super) fn resume(spec: &SinkSpec) -> Result<(Self, PartialFile), SinkError> {
+        let failed = |source| SinkError::from_io("make", &spec.path, source);
+        let tag = Tag::of(spec, "raw");
+        let mut new = match NewFile::adopt(spec, tag)? {
+            Some(new) => new,
+            None => NewFile::create_tagged(spec, tag)?,
+        };
+        new.file.set_len(spec.size).map_err(failed)?;
+        let adopted = match new.stays {
+            true => data_extents(&new.file, Extent::new(0, spec.size)).map_err(|error| failed(error.into()))?,
+            false => Vec::new(),
+        };
+        new.stays = true;
+        let (path, warnings, is_empty) = (new.temporary.clone(), new.warnings.clone(), adopted.is_empty());
+        // The restore reads an adopted file through the page cache, so it writes there, too.
+        let target = Target::new(new, spec.durable && is_empty);
+        let sink = Self::new(spec, target, is_empty, false, warnings);
+        Ok((sink, PartialFile { path, adopted }))
+    }
+
+    /// Writes the file of an image. It grows with its writes.
+    pub(super) fn growing(spec: &SinkSpec, new: NewFile, is_empty: bool) -> Self {
         let warnings = new.warnings.clone();
         let unbounded = SinkSpec {
             size: u64::MAX,
             ..spec.clone()
         };
-        Ok(Self::new(
-            &unbounded,
-            Target::new(new, spec.durable),
-            true,
-            false,
-            warnings,
-        ))
+        let target = Target::new(new, spec.durable && is_empty);
+        Self::new(&unbounded, target, is_empty, false, warnings)
     }
 
     /// Uses the file while no write runs. So buffered I/O never overlaps a direct write.

@@ -42,6 +42,7 @@ use image::ImageSource;
 pub use image::{Chain, examine, examine_encrypted};
 pub use nbd::{NbdSource, is_nbd, parse_address};
 pub use raw::check_size;
+pub(crate) use raw::data_extents;
 pub use tresor_worker_host::extent::Extent;
 
 #[doc(hidden)]

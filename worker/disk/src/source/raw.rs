@@ -200,7 +200,7 @@ impl BlockingDisk for RawFile {
 }
 
 /// The data extents that the file system reports. Moves the file position, which nothing else uses.
-fn data_extents(file: &File, within: Extent) -> Result<Vec<Extent>, Errno> {
+pub(crate) fn data_extents(file: &File, within: Extent) -> Result<Vec<Extent>, Errno> {
     let mut set: Vec<Extent> = Vec::new();
     let mut at = within.offset;
     while at < within.end() {

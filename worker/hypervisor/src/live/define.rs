@@ -306,6 +306,12 @@ impl VmRestore {
             .extend(secret.map(|secret| (disk.to_owned(), secret)));
     }
 
+    /// The bytes of memory that the VM needs.
+    #[doc(hidden)]
+    pub fn memory(&self) -> u64 {
+        super::definition::memory(&self.before)
+    }
+
     pub fn machine(&self) -> MachineId {
         self.machine
     }

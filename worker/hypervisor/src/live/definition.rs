@@ -420,6 +420,15 @@ fn change_card(card: &mut Element, wishes: &RestoredVmSpec<'_>, notes: &mut Vec<
     });
 }
 
+/// The bytes of memory that a VM needs; 0 if its definition does not say.
+#[doc(hidden)]
+pub fn memory(definition: &Element) -> u64 {
+    let kibibytes = definition
+        .child("memory")
+        .and_then(|memory| memory.text().parse::<u64>().ok());
+    kibibytes.unwrap_or(0) << 10
+}
+
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]

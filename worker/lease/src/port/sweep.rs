@@ -86,6 +86,8 @@ pub struct SweepWork {
     pub returned: bool,
     /// Points with a lock of their own. Their packs stay where they are.
     pub locked: Vec<(ItemId, PointId)>,
+    /// The sessions of unfinished backups. Their packs stay for the next attempt.
+    pub spared: BTreeSet<SessionId>,
 }
 
 /// The result of one job of a garbage collection run.

@@ -87,6 +87,7 @@ pub(super) fn sweep_work(work: v1::SweepWork) -> Result<SweepWork, String> {
         dry: work.dry,
         urgent: work.urgent,
         returned: work.returned,
+        spared: work.spared.iter().copied().map(SessionId).collect(),
         locked: work.locked.iter().map(locked).collect::<Result<_, _>>()?,
     })
 }

@@ -209,6 +209,8 @@ fn plan(
     locked: &BTreeSet<PackId>,
 ) -> Result<(PlannedList, u64), Error> {
     let is_ours = |pack: PackId| pack.writer.cluster == engine.claim.cluster;
+    let is_young = |pack: PackId| work.young != 0 && pack.writer.session.0 >= work.young;
+    let is_spared = |pack: PackId| work.spared.contains(&pack.writer.session) && !is_in(&engine.damage, pack);
     let input = PlanInput {
         id: engine.attempt(work),
         names: &found.names,
@@ -218,9 +220,7 @@ fn plan(
         // ◆ A point may have got its lock after the move.
         moved: &|pack| found.moved.contains(&pack) && !locked.contains(&pack),
         moves_max: work.moves_max,
-        young: &|pack| {
-            locked.contains(&pack) || work.young != 0 && is_ours(pack) && pack.writer.session.0 >= work.young
-        },
+        young: &|pack| locked.contains(&pack) || is_ours(pack) && (is_young(pack) || is_spared(pack)),
         damaged: &|pack| is_in(&engine.damage, pack),
     };
     let mut bytes_moved = u64::from(!found.moved.is_empty());

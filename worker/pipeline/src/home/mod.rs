@@ -50,6 +50,8 @@ pub use open::{
 };
 #[doc(hidden)]
 pub use points::removed_at;
+#[doc(hidden)]
+pub use points::{ChoosePoints, load_chosen_points};
 pub use points::{DamagedObject, KnownPoint, Points, load_points};
 pub use stores::{StoreConfigs, Stores};
 pub use unlock::{HomeKeys, UnlockSource, set_aside_key, settle_key};

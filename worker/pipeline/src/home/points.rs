@@ -1,13 +1,14 @@
 //! Lists what a vault contains, from its manifests. This needs only the store and the key.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
 use tresor_proto::damage::Damage;
+use tresor_storage::catalogue::Catalogue;
 use tresor_storage::ids::ClusterId;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::sweep::{List, read_list};
@@ -120,17 +121,45 @@ impl Points {
 /// Reads all manifests and the catalogue. Damaged objects are reported and hide no others. Objects of a newer version are an error.
 pub async fn load_points(vault: &Vault) -> Result<Points> {
     let mut found = Points::default();
+    let manifests = read_manifests(vault, list_manifests(vault).await?, &mut found).await?;
+    // Read this after the manifests, so that points removed meanwhile are marked.
+    let catalogue = read_catalogue(vault, &mut found).await?;
+    Ok(with_manifests(found, &catalogue, manifests))
+}
+
+/// Chooses among the listed points, given the coordinators' state from the catalogue.
+#[doc(hidden)]
+pub type ChoosePoints<'a> = &'a (dyn Fn(&[u8], &BTreeSet<PointId>) -> BTreeSet<PointId> + Sync);
+
+/// As [`load_points`], but reads only the manifests of the chosen points.
+#[doc(hidden)]
+pub async fn load_chosen_points(vault: &Vault, choose: ChoosePoints<'_>) -> Result<Points> {
+    let mut found = Points::default();
+    let mut listed = list_manifests(vault).await?;
+    let catalogue = read_catalogue(vault, &mut found).await?;
+    let chosen = choose(&found.cluster_state, &listed.iter().map(|(point, _)| *point).collect());
+    listed.retain(|(point, _)| chosen.contains(point));
+    let manifests = read_manifests(vault, listed, &mut found).await?;
+    Ok(with_manifests(found, &catalogue, manifests))
+}
+
+/// Each point with the name of its manifest.
+async fn list_manifests(vault: &Vault) -> Result<Vec<(PointId, String)>> {
     let mut manifests = Vec::new();
     let mut listing = vault.backend.list(names::POINTS);
     while let Some(object) = listing.try_next().await.doing(|| String::from("list the points"))? {
         if manifests.len() >= POINTS_MAX {
             return Err(VaultError::TooMany(names::POINTS, POINTS_MAX).into());
         }
-        if names::parse_point(&object.name).is_some() {
-            manifests.push(object.name);
+        if let Some((_, point)) = names::parse_point(&object.name) {
+            manifests.push((point, object.name));
         }
     }
-    let reads = manifests.into_iter().map(|name| async move {
+    Ok(manifests)
+}
+
+async fn read_manifests(vault: &Vault, manifests: Vec<(PointId, String)>, found: &mut Points) -> Result<Vec<Manifest>> {
+    let reads = manifests.into_iter().map(|(_, name)| async move {
         let read = read_manifest(vault, &name).await;
         (name, read)
     });
@@ -145,7 +174,11 @@ pub async fn load_points(vault: &Vault) -> Result<Points> {
             Err(error) => return Err(error),
         }
     }
-    // Read this after the manifests, so that points removed meanwhile are marked.
+    Ok(points)
+}
+
+/// Reads the newest catalogue, with its state and its pack list.
+async fn read_catalogue(vault: &Vault, found: &mut Points) -> Result<Catalogue> {
     let NewestCatalogue { id, catalogue, damaged } = read_newest_whole(vault).await?;
     for (name, error) in damaged {
         found.note_damage(name, error);
@@ -169,6 +202,10 @@ pub async fn load_points(vault: &Vault) -> Result<Points> {
             Err(error) => return Err(error),
         }
     }
+    Ok(catalogue)
+}
+
+fn with_manifests(mut found: Points, catalogue: &Catalogue, points: Vec<Manifest>) -> Points {
     for manifest in points {
         found.note_session(manifest.writer.cluster, manifest.writer.session.0);
         // ◆ The point was abandoned, or came too late. Its data may be deleted, and its manifest soon will be.
@@ -176,7 +213,7 @@ pub async fn load_points(vault: &Vault) -> Result<Points> {
         if found.list.as_ref().is_some_and(is_left) {
             continue;
         }
-        let removed_at = removed_at(&catalogue, &manifest);
+        let removed_at = removed_at(catalogue, &manifest);
         let held = catalogue.held.get(&manifest.point).cloned();
         found.points.push(KnownPoint {
             manifest,
@@ -185,7 +222,7 @@ pub async fn load_points(vault: &Vault) -> Result<Points> {
         });
     }
     sort(&mut found.points, Timestamp::now());
-    Ok(found)
+    found
 }
 
 async fn read_manifest(vault: &Vault, name: &str) -> Result<Option<Manifest>> {

@@ -30,21 +30,34 @@ const SAMPLES: u64 = 256;
 /// Which segments differ.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Differences {
-    differs: Vec<bool>,
+    segments: Vec<SegmentState>,
     /// Bytes of the equal segments in which the point has data.
     pub(super) bytes_equal: u64,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SegmentState {
+    Equal,
+    Differs,
+    /// Nothing was ever written there, so it reads as zeros.
+    Unwritten,
+}
+
 impl Differences {
-    pub(super) fn has(&self, segment: u64) -> bool {
-        self.differs.get(segment as usize).is_none_or(|differs| *differs)
+    pub(super) fn of(&self, segment: u64) -> SegmentState {
+        let known = self.segments.get(segment as usize);
+        known.copied().unwrap_or(SegmentState::Differs)
     }
 
     /// An upper bound of the bytes to write.
     pub(super) fn bytes(&self) -> u64 {
-        self.differs.iter().filter(|differs| **differs).count() as u64 * SEGMENT
+        let differing = self.segments.iter().filter(|state| **state != SegmentState::Equal);
+        differing.count() as u64 * SEGMENT
     }
 }
+
+/// The state of a segment, if that is known without a read.
+pub(super) type KnownState<'a> = &'a (dyn Fn(u64) -> Option<SegmentState> + Sync);
 
 /// The result of comparing a sample of a target's segments.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -80,28 +93,70 @@ pub(super) fn differences<'a>(
     request: &'a RestoreRequest,
     cores: Arc<Cores>,
 ) -> BoxFuture<'a, Result<Differences, WorkerError>> {
-    Box::pin(compare_all_segments(reader, request, cores))
+    differences_where(reader, request, cores, &|_| None)
 }
 
-async fn compare_all_segments(
+/// As [`differences`], but reads only the segments whose state is not known.
+#[inline(never)]
+pub(super) fn differences_where<'a>(
+    reader: &'a Arc<VaultReader>,
+    request: &'a RestoreRequest,
+    cores: Arc<Cores>,
+    known: KnownState<'a>,
+) -> BoxFuture<'a, Result<Differences, WorkerError>> {
+    Box::pin(compare_segments(reader, request, cores, known))
+}
+
+async fn compare_segments(
     reader: &Arc<VaultReader>,
     request: &RestoreRequest,
     cores: Arc<Cores>,
+    known: KnownState<'_>,
 ) -> Result<Differences, WorkerError> {
     let comparison = Comparison::new(reader, request.root, cores);
-    let mut all = Differences::default();
-    let compared = stream::iter(0..request.root.segments())
+    let states = (0..request.root.segments()).map(|segment| known(segment).unwrap_or(SegmentState::Differs));
+    let mut all = Differences {
+        segments: states.collect(),
+        bytes_equal: 0,
+    };
+    let unknown = Vec::from_iter((0..request.root.segments()).filter(|segment| known(*segment).is_none()));
+    let compared = stream::iter(unknown)
         .map(|segment| comparison.segment(request, segment))
         .buffered(SEGMENTS_AT_ONCE / request.side_by_side.clamp(1, DISKS_AT_ONCE));
     let mut compared = std::pin::pin!(compared);
-    while let Some((length, found)) = compared.try_next().await? {
-        all.differs.push(matches!(found, SegmentMatch::Differs));
+    while let Some((segment, found)) = compared.try_next().await? {
         if let SegmentMatch::Equal(data) = found {
+            all.segments[segment as usize] = SegmentState::Equal;
             all.bytes_equal += data;
-            request.progress.add_done(length);
+            request.progress.add_done(comparison.length(segment));
         }
     }
     Ok(all)
+}
+
+/// Whether an existing file has exactly the disk of the point. The file is only read, and one that does not open differs.
+pub(super) async fn is_equal(
+    reader: &Arc<VaultReader>,
+    placed: &PlacedDisk<'_>,
+    cores: Arc<Cores>,
+) -> Result<bool, WorkerError> {
+    let root = placed.disk.root;
+    let (access, spec) = (DiskAccess::default(), spec_of(placed, false));
+    let target = Box::pin(access.open_source(&spec)).await.ok();
+    let Some(target) = target.filter(|target| target.size() == root.size) else {
+        return Ok(false);
+    };
+    let comparison = Comparison::new(reader, root, cores);
+    for segment in 0..root.segments() {
+        let there = buffer(comparison.length(segment) as usize);
+        let Ok(there) = target.read(segment * SEGMENT, there).await else {
+            return Ok(false);
+        };
+        if matches!(comparison.judge(segment, there).await?, (SegmentMatch::Differs, _)) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Compares evenly spaced segments of a target until a deadline, for a preview. A small disk is compared in full.
@@ -165,7 +220,7 @@ impl Comparison {
             there.resize(SEGMENT as usize, 0);
             lock(&self.buffers).push(there);
         }
-        Ok((length, found))
+        Ok((segment, found))
     }
 
     /// Compares one segment of the target. Returns the buffer, unless the segment's recipe is damaged.

@@ -2,10 +2,12 @@
 //! 1. All targets are open before anything is written. So an unsuitable target is reported before anything changes.
 //! 2. No disk is finished before all are written and durable. Finishing only names the files or writes the edges of in-place disks, which is quick.
 //!    So new files appear together, and a failed or interrupted restore leaves no files that block a retry.
-//! 3. When it returns an error, no more writes reach any disk, and no unfinished file is left.
+//! 3. When it returns an error, no more writes reach any disk, and no unfinished file has its name.
+//!    Only a resumable restore leaves partial files, and only if the cause may pass.
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::join_all;
 use futures::stream;
@@ -23,8 +25,9 @@ use tresor_worker_host::progress::Progress;
 
 use super::compare::{Differences, differences};
 use super::in_place::{self, CloneReservations, InPlaceMode, InPlaceTarget, compare_again};
-use super::pipeline::{finish, settle, write};
+use super::pipeline::{Content, finish, settle, write};
 use super::place::{Existing, PlacedDisk, open_target};
+use super::resume::{self, PartialFiles, Resumption};
 use super::{RestoreOutcome, RestoreRequest, space_check};
 use crate::cores::Cores;
 use crate::disk_attributes;
@@ -70,26 +73,77 @@ pub async fn run_disks_into<E: From<WorkerError>>(
     judge: impl Fn(&str, Result<RestoreOutcome, WorkerError>) -> Result<RestoreOutcome, E>,
 ) -> Result<Vec<RestoreOutcome>, E> {
     let access = vec![DiskAccess::default(); request.disks.len()];
-    run_disks_with(reader, request, &access, sinks, judge).await
+    run_disks_with(reader, request, (&access, None), sinks, judge).await
 }
 
 /// As [`run_disks_into`]. `access` says for each disk how to open its target in place.
 pub async fn run_disks_with<E: From<WorkerError>>(
     reader: &Arc<VaultReader>,
     request: &DisksRequest<'_>,
-    access: &[DiskAccess],
+    (access, resumption): (&[DiskAccess], Option<Resumption<'_>>),
     mut sinks: Vec<Arc<dyn DiskSink>>,
     judge: impl Fn(&str, Result<RestoreOutcome, WorkerError>) -> Result<RestoreOutcome, E>,
 ) -> Result<Vec<RestoreOutcome>, E> {
+    let may_pass = AtomicBool::new(false);
+    let judge = |disk: &str, result: Result<RestoreOutcome, WorkerError>| {
+        may_pass.store(result.as_ref().is_err_and(resume::may_pass), Ordering::Relaxed);
+        judge(disk, result)
+    };
+    let mut partial = resumption.map(|_| PartialFiles::new(request.unfinished));
+    let work = async {
+        let mut complete = Vec::new();
+        let is_repeated = resumption.is_some_and(|resumption| resumption.is_repeated);
+        if is_repeated && request.existing == Existing::Refuse && sinks.is_empty() {
+            complete = Box::pin(complete_disks(reader, request, &judge)).await?;
+        }
+        let rest = Vec::from_iter(request.disks.iter().enumerate().filter_map(|(at, placed)| {
+            let is_complete = complete.iter().any(|(done, _)| *done == at);
+            (!is_complete).then(|| placed.clone())
+        }));
+        let request = DisksRequest {
+            disks: &rest,
+            pace: request.pace.clone(),
+            progress: Arc::clone(&request.progress),
+            cancel: request.cancel.clone(),
+            ..*request
+        };
+        let mut outcomes = restore(reader, &request, access, (&mut sinks, partial.as_mut()), &judge).await?;
+        for (at, outcome) in complete {
+            outcomes.insert(at, outcome);
+        }
+        Ok(outcomes)
+    };
     let restored = tokio::select! {
-        restored = restore(reader, request, access, &mut sinks, &judge) => restored,
-        () = request.cancel.cancelled() => Err(WorkerError::Interrupted.into()),
+        restored = Box::pin(work) => restored,
+        () = request.cancel.cancelled() => {
+            may_pass.store(true, Ordering::Relaxed);
+            Err(WorkerError::Interrupted.into())
+        }
     };
     if restored.is_err() {
         // Do this before reporting the error. The next attempt, here or elsewhere, must not race with a late write of this one.
         join_all(sinks.iter().map(|sink| sink.abandon())).await;
     }
+    if let Some((partial, resumption)) = partial.zip(resumption) {
+        let keeps = restored.is_err() && may_pass.into_inner() && !(resumption.is_cancelled)();
+        let has_written = request.progress.snapshot().bytes_read > 0;
+        partial.close(&sinks, keeps, has_written).await;
+    }
     restored
+}
+
+/// The disks whose files an earlier attempt has completed, by their index.
+async fn complete_disks<E: From<WorkerError>>(
+    reader: &Arc<VaultReader>,
+    request: &DisksRequest<'_>,
+    judge: &impl Fn(&str, Result<RestoreOutcome, WorkerError>) -> Result<RestoreOutcome, E>,
+) -> Result<Vec<(usize, RestoreOutcome)>, E> {
+    let mut complete = Vec::new();
+    for (at, placed) in request.disks.iter().enumerate().filter(|(_, placed)| placed.exists) {
+        let accepted = resume::accept_complete(reader, placed, Arc::new(Cores::new(1)?)).await;
+        complete.push((at, judge(&placed.disk.name, accepted)?));
+    }
+    Ok(complete)
 }
 
 /// A disk with its open target.
@@ -113,7 +167,7 @@ async fn restore<E: From<WorkerError>>(
     reader: &Arc<VaultReader>,
     request: &DisksRequest<'_>,
     access: &[DiskAccess],
-    sinks: &mut Vec<Arc<dyn DiskSink>>,
+    (sinks, mut partial): (&mut Vec<Arc<dyn DiskSink>>, Option<&mut PartialFiles>),
     judge: &impl Fn(&str, Result<RestoreOutcome, WorkerError>) -> Result<RestoreOutcome, E>,
 ) -> Result<Vec<RestoreOutcome>, E> {
     let sizes = request.disks.iter().map(|placed| placed.disk.root.size);
@@ -143,7 +197,10 @@ async fn restore<E: From<WorkerError>>(
             )
             .await
             .map(|found| found.sink),
-            existing => open_target(placed, existing).await,
+            existing => match &mut partial {
+                Some(partial) => partial.open(sinks.len(), placed, existing).await,
+                None => open_target(placed, existing).await,
+            },
         };
         let target = target.map(|sink| sinks.push(paced_sink(sink, request.pace.clone())));
         judge(&placed.disk.name, target.map(|()| RestoreOutcome::default()))?;
@@ -174,12 +231,18 @@ async fn restore<E: From<WorkerError>>(
         Box::pin(set_attributes(reader, request, &mut disks)).await;
     }
 
-    let pending = &Arc::default();
+    let (pending, partial) = (&Arc::default(), partial.as_deref());
     let writes = disks.iter().enumerate().map(|(at, disk)| {
         let cores = Arc::clone(&cores);
         async move {
-            let known = disk.in_place.as_ref().map(|(_, differences)| Arc::clone(differences));
-            let written = write(reader, &disk.request, cores, pending, known).await;
+            let content = Content {
+                differences: disk.in_place.as_ref().map(|(_, differences)| Arc::clone(differences)),
+                adopted: None,
+            };
+            let written = match partial.map_or(&[][..], |partial| partial.adopted(at)) {
+                [] => write(reader, &disk.request, cores, pending, content).await,
+                ranges => Box::pin(resume::write_rest(reader, &disk.request, cores, pending, ranges)).await,
+            };
             judge(&disk.request.disk, written).map(|outcome| (at, outcome))
         }
     });

@@ -4,6 +4,7 @@
 //! Each chunk is written only after its tag and its id are verified. Read `place` (targets), `disks` (concurrency), `plan`, then `pipeline`.
 //!
 //! For an in-place restore, `compare` finds the differences, `in_place` chooses how to write them, and `guarded` handles power failures.
+//! `resume` continues the new files of an interrupted restore with the same comparison.
 
 mod changed_clusters;
 mod compare;
@@ -17,6 +18,7 @@ pub(crate) mod pipeline;
 mod place;
 pub(crate) mod plan;
 mod restore_preview;
+mod resume;
 mod scan;
 mod share;
 mod space_check;
@@ -41,7 +43,9 @@ pub use place::{
 };
 pub use restore_preview::outlook;
 #[doc(hidden)]
-pub use restore_preview::outlook_with;
+pub use restore_preview::{PreviewEffort, outlook_with};
+#[doc(hidden)]
+pub use resume::Resumption;
 pub use scan::preview;
 pub(crate) use share::MEMORY_MAX;
 pub use space_check::{free, lacking};

@@ -26,11 +26,12 @@ use tresor_worker_disk::sink::SinkError;
 use tresor_worker_host::extent::Extent;
 use tresor_worker_host::progress::Stage;
 
-use super::compare::Differences;
+use super::compare::{Differences, SegmentState};
 use super::lost;
 use super::pending::{Decoded, Delivery, PendingFrames};
-use super::plan::{FrameRead, PackRead, WantedChunk, first_frames, plan_reads};
-use super::share::{FRAMES_AT_ONCE, INBOX_FRAMES, LEAVES_IN_FLIGHT, Share};
+use super::plan::{FrameRead, PackRead, WantedChunk, first_frames, holes_of, plan_reads};
+use super::resume::Adopted;
+use super::share::{FRAMES_AT_ONCE, INBOX_FRAMES, LEAVES_IN_FLIGHT, ReadWindow, Share};
 use super::{Damage, RestoreOutcome, RestoreRequest};
 use crate::cores::Cores;
 use crate::error::WorkerError;
@@ -48,7 +49,7 @@ pub async fn run(reader: &Arc<VaultReader>, request: RestoreRequest) -> Result<R
     request.progress.set_total(request.root.size);
     let cores = Arc::new(Cores::new(request.cores)?);
     let restored = async {
-        let outcome = write(reader, &request, cores, &Arc::default(), None).await?;
+        let outcome = write(reader, &request, cores, &Arc::default(), Content::default()).await?;
         finish(&request, &outcome).await?;
         Ok::<_, WorkerError>(outcome)
     };
@@ -84,11 +85,19 @@ enum Fetched {
 /// The receiver of a disk's planned reads, and its inbox for frames that other reads decode.
 type PlanOutput = (mpsc::Sender<Vec<PackRead>>, mpsc::Sender<Delivery>);
 
+/// What is known about the data in a target.
+#[derive(Default)]
+pub(super) struct Content {
+    /// If the target was compared, the segments to restore.
+    pub(super) differences: Option<Arc<Differences>>,
+    /// Set if the target is the partial file of an earlier restore.
+    pub(super) adopted: Option<Arc<Adopted>>,
+}
+
 struct Job {
     reader: Arc<VaultReader>,
     request: RestoreRequest,
-    /// If the target was compared, the segments to restore.
-    known: Option<Arc<Differences>>,
+    content: Content,
     outcome: Mutex<RestoreOutcome>,
     cores: Arc<Cores>,
     share: Share,
@@ -96,9 +105,10 @@ struct Job {
     /// Buffers for decoded frames, a fixed number per group in flight.
     plain_buffers: Arc<Pool<Vec<u8>>>,
     flight: Arc<Semaphore>,
+    window: ReadWindow,
 }
 
-/// Writes all readable data of a disk, or only the `known` differences, without finishing it. The progress total must already include its size.
+/// Writes all readable data of a disk, or only the known differences, without finishing it. The progress total must already include its size.
 /// After an error or a drop of the future, writes may still reach the sink until it is abandoned.
 // Boxed, so that this crate compiles it, and not each crate that awaits it.
 #[inline(never)]
@@ -107,9 +117,9 @@ pub(super) fn write<'a>(
     request: &'a RestoreRequest,
     cores: Arc<Cores>,
     pending: &'a Arc<PendingFrames>,
-    known: Option<Arc<Differences>>,
+    content: Content,
 ) -> BoxFuture<'a, Result<RestoreOutcome, WorkerError>> {
-    Box::pin(write_segments_of_disk(reader, request, cores, pending, known))
+    Box::pin(write_segments_of_disk(reader, request, cores, pending, content))
 }
 
 async fn write_segments_of_disk(
@@ -117,10 +127,10 @@ async fn write_segments_of_disk(
     request: &RestoreRequest,
     cores: Arc<Cores>,
     pending: &Arc<PendingFrames>,
-    known: Option<Arc<Differences>>,
+    content: Content,
 ) -> Result<RestoreOutcome, WorkerError> {
     let outcome = RestoreOutcome {
-        bytes_equal: known.as_ref().map_or(0, |known| known.bytes_equal),
+        bytes_equal: content.differences.as_ref().map_or(0, |known| known.bytes_equal),
         ..RestoreOutcome::default()
     };
     let share = Share::of(request.side_by_side, cores.count());
@@ -129,7 +139,8 @@ async fn write_segments_of_disk(
         pending: Arc::clone(pending),
         reader: Arc::clone(reader),
         request: request.clone(),
-        known,
+        content,
+        window: ReadWindow::new(share, request.merge_gap),
         outcome: Mutex::new(outcome),
         cores,
         plain_buffers: Pool::new(FRAME_PLAIN_TARGET + FRAME_TABLE, share.groups * FRAMES_AT_ONCE),
@@ -149,7 +160,7 @@ async fn write_segments_of_disk(
     });
     // All cores decode the part that arrived first. So its memory is soon free for the next request, and the network stays busy.
     let groups = fetched
-        .buffer_unordered(share.reads)
+        .buffer_unordered(job.window.reads_max())
         .map_ok(|groups| stream::iter(groups).map(Ok::<_, WorkerError>));
     let written = groups.try_flatten().try_for_each_concurrent(share.groups, |group| {
         let job = Arc::clone(&job);
@@ -239,6 +250,11 @@ impl Job {
         with(&mut self.outcome.lock().expect("no panic while held"));
     }
 
+    fn state_of(&self, segment: u64) -> SegmentState {
+        let differences = self.content.differences.as_ref();
+        differences.map_or(SegmentState::Differs, |known| known.of(segment))
+    }
+
     /// Walks the recipe and sends windows of reads.
     async fn plan(&self, planned: PlanOutput) -> Result<(), WorkerError> {
         let root = self.request.root;
@@ -320,24 +336,31 @@ impl Job {
         }
         let mut found = Vec::new();
         for segment in segments {
-            if self.known.as_ref().is_some_and(|known| !known.has(segment)) {
+            if self.state_of(segment) == SegmentState::Equal {
                 continue;
             }
             let length = (size - segment * SEGMENT).min(SEGMENT);
             match tree.child(0, segment).await {
-                Ok(None) if !every => self.request.progress.add_done(length),
+                Ok(None) if !every || self.state_of(segment) == SegmentState::Unwritten => {
+                    self.request.progress.add_done(length);
+                }
                 Ok(child) => found.push((segment, child)),
-                Err(error) => self.note(error, segment * SEGMENT, length)?,
+                Err(error) => self.note(error, segment * SEGMENT, length).await?,
             }
         }
         Ok(found)
     }
 
     /// Records damage in the outcome, and returns any other error.
-    fn note(&self, error: Error, offset: u64, length: u64) -> Result<(), WorkerError> {
+    async fn note(&self, error: Error, offset: u64, length: u64) -> Result<(), WorkerError> {
         if matches!(error.kind(), Kind::Missing | Kind::Corrupt) {
             let why = chain(&error);
             self.count(|outcome| lost::add(&mut outcome.damage, Damage { offset, length, why }));
+            // A damaged range of a new file reads as zeros, whatever an earlier restore has left there.
+            if self.content.adopted.is_some() {
+                let zeroed = self.request.sink.zero(Extent { offset, length }).await;
+                zeroed.map_err(|e| self.request.failed(e))?;
+            }
             return Ok(());
         }
         Err(error.into())
@@ -355,7 +378,7 @@ impl Job {
             Some(child) => match tree.read_leaf(segment, child).await {
                 Ok(leaf) => leaf,
                 Err(error) => {
-                    self.note(error, segment * SEGMENT, length)?;
+                    self.note(error, segment * SEGMENT, length).await?;
                     return Ok(Vec::new());
                 }
             },
@@ -366,6 +389,9 @@ impl Job {
             },
         };
         let mut wants: Vec<WantedChunk> = wants_of(segment, &leaf.entries).collect();
+        if self.state_of(segment) == SegmentState::Unwritten {
+            return Ok(wants);
+        }
         if self.request.in_place {
             self.compare(segment, length, &leaf.entries, &mut wants).await?;
         } else if !self.request.sink.is_zeroed() {
@@ -400,11 +426,16 @@ impl Job {
             }
         }
         let (reader, wanted) = (Arc::clone(&self.reader), std::mem::take(wants));
+        let adopted = self.content.adopted.clone();
         let compared = self.cores.run(move || {
             wanted.into_iter().partition(|want: &WantedChunk| {
                 let start = (want.offset - segment * SEGMENT) as usize;
                 let end = start + usize::from(want.part.grains) * GRAIN as usize;
-                reader.vault().ids.chunk(&there[start..end]) == want.part.id
+                let data = &there[start..end];
+                match want.part.grains == want.part.of {
+                    true => reader.vault().ids.chunk(data) == want.part.id,
+                    false => adopted.as_ref().is_some_and(|adopted| adopted.defers(segment, data)),
+                }
             })
         });
         let (equal, differs): (Vec<WantedChunk>, Vec<WantedChunk>) = compared.await;
@@ -448,6 +479,7 @@ impl Job {
     }
 
     async fn fetch(&self, read: PackRead) -> Result<Fetched, WorkerError> {
+        let turn = self.window.enter().await;
         let length = read.range.end - read.range.start;
         let room = Arc::clone(&self.flight).acquire_many_owned(length.div_ceil(1 << 10) as u32);
         let room = room.await.expect("never closed");
@@ -459,7 +491,7 @@ impl Job {
             |frames: Vec<FrameRead>| Vec::from_iter(frames.into_iter().filter_map(|frame| self.pending.claim(frame)));
         let fetched = self.reader.part(read.pack, read.range.clone());
         let fetching = self.request.progress.time(Stage::Fetch);
-        let fetched = fetched.await;
+        let fetched = turn.time(fetched).await;
         drop(fetching);
         let (keys, bytes) = match fetched {
             Ok(fetched) => fetched,
@@ -546,7 +578,7 @@ impl Job {
         for want in &frame.wants {
             match self.chunk(want).await {
                 Ok(data) => self.write(vec![(want.offset, data)]).await?,
-                Err(error) => self.note(error, want.offset, self.length_of(want))?,
+                Err(error) => self.note(error, want.offset, self.length_of(want)).await?,
             }
         }
         Ok(())
@@ -614,23 +646,6 @@ impl Job {
         self.request.progress.add_done(total);
         Ok(())
     }
-}
-
-/// Holes of a segment, cut at the disk's end.
-fn holes_of(segment: u64, length: u64, entries: &[Entry]) -> Vec<Extent> {
-    let mut at = 0;
-    let mut holes = Vec::new();
-    for entry in entries {
-        let end = at + u64::from(entry.grains()) * u64::from(GRAIN);
-        if let Entry::Hole { .. } = entry {
-            holes.push(Extent {
-                offset: segment * SEGMENT + at,
-                length: end.min(length) - at,
-            });
-        }
-        at = end;
-    }
-    holes
 }
 
 /// Extracts the wanted chunks from a frame, and verifies their ids. One mismatch fails the frame, whose chunks are then tried one by one.

@@ -38,7 +38,7 @@ impl Existing {
 }
 
 /// A disk with its target.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct PlacedDisk<'a> {
     pub disk: &'a ManifestDisk,
     pub target: Target,

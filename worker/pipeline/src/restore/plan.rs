@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use tresor_storage::bounds::{GRAIN, READ_REQUEST_MAX};
+use tresor_storage::bounds::{GRAIN, READ_REQUEST_MAX, SEGMENT};
 use tresor_storage::ids::{Location, PackId};
-use tresor_storage::recipe::{Child, Part};
+use tresor_storage::recipe::{Child, Entry, Part};
+use tresor_worker_host::extent::Extent;
 
 /// A gap up to this length is always read through, because a request's own bytes and time cost as much.
 const GAP_MIN: u64 = 16 << 10;
@@ -129,6 +130,23 @@ pub(super) fn first_frames(leaves: &[(u64, Option<Child>)], frames_max: usize) -
         frames.push(*hint);
     }
     (frames, leaves.len())
+}
+
+/// Holes of a segment, cut at the disk's end.
+pub(super) fn holes_of(segment: u64, length: u64, entries: &[Entry]) -> Vec<Extent> {
+    let mut at = 0;
+    let mut holes = Vec::new();
+    for entry in entries {
+        let end = at + u64::from(entry.grains()) * u64::from(GRAIN);
+        if let Entry::Hole { .. } = entry {
+            holes.push(Extent {
+                offset: segment * SEGMENT + at,
+                length: end.min(length) - at,
+            });
+        }
+        at = end;
+    }
+    holes
 }
 
 #[cfg(test)]

@@ -30,6 +30,17 @@ use crate::error::WorkerError;
 const READS_MAX: Duration = Duration::from_secs(12);
 /// Time budget for comparing existing targets. The rest is extrapolated.
 const COMPARES_MAX: Duration = Duration::from_secs(5);
+/// The budget of each in a brief preview.
+const BRIEF_MAX: Duration = Duration::from_secs(2);
+
+/// How much a preview reads from the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PreviewEffort {
+    /// It also downloads some data, to measure the link.
+    Full,
+    /// For one of many VMs. It reads recipes only for a moment.
+    Brief,
+}
 
 /// Previews a restore of these disks to `to`. Fails if the point is unreadable.
 pub async fn outlook(
@@ -41,7 +52,15 @@ pub async fn outlook(
     merge_gap: u64,
 ) -> Result<RestorePlan, WorkerError> {
     let access = vec![DiskAccess::default(); disks.len()];
-    outlook_with(reader, point, (disks, &access), to, existing, merge_gap).await
+    outlook_with(
+        reader,
+        point,
+        (disks, &access),
+        to,
+        existing,
+        (merge_gap, PreviewEffort::Full),
+    )
+    .await
 }
 
 /// As [`outlook`]. `access` says for each disk how to open its target in place.
@@ -51,9 +70,13 @@ pub async fn outlook_with(
     (disks, access): (&[PlacedDisk<'_>], &[DiskAccess]),
     to: &Path,
     existing: Existing,
-    merge_gap: u64,
+    (merge_gap, effort): (u64, PreviewEffort),
 ) -> Result<RestorePlan, WorkerError> {
-    let until = Instant::now() + READS_MAX;
+    let (reads_max, compares_max) = match effort {
+        PreviewEffort::Full => (READS_MAX, COMPARES_MAX),
+        PreviewEffort::Brief => (BRIEF_MAX, BRIEF_MAX),
+    };
+    let begun = Instant::now();
     let mut plan = RestorePlan::default();
     let place = refuse_missing_folder(disks, to);
     let refused = match place.and_then(|()| refuse_wrong_targets(disks, existing)) {
@@ -63,8 +86,10 @@ pub async fn outlook_with(
     note_refusal(&mut plan, refused.err());
     let (mut first, mut comparing) = (Vec::new(), Duration::ZERO);
     let (mut reading, mut promised) = (Duration::ZERO, CloneReservations::default());
-    for (placed, access) in disks.iter().zip(access) {
+    for ((placed, access), number) in disks.iter().zip(access).zip(1..) {
         let root = placed.disk.root;
+        // Each disk gets its share of the time, and what the earlier ones have left.
+        let until = (begun + reads_max * number / disks.len() as u32).max(Instant::now() + Duration::from_millis(1));
         let measured = Box::pin(measure(reader, root, merge_gap, Some(until))).await?;
         let all = |part: u64| scaled(part, root.segments(), measured.segments);
         if measured.segments < root.segments() {
@@ -99,7 +124,7 @@ pub async fn outlook_with(
             note_refusal(&mut plan, error.map(|source| WorkerError::sink(&disk.name, source)));
         }
         if existing == Existing::InPlace && placed.exists && plan.refused.is_empty() {
-            let until = Instant::now() + COMPARES_MAX.saturating_sub(comparing);
+            let until = Instant::now() + compares_max.saturating_sub(comparing);
             let found = Box::pin(sample(reader, (placed, access), until))
                 .await
                 .unwrap_or_else(|error| {
@@ -127,10 +152,13 @@ pub async fn outlook_with(
         first.extend(measured.first);
     }
     let fetched: u64 = plan.disks.iter().map(|disk| disk.bytes_fetched).sum();
-    plan.seconds = match rate(reader, first).await {
-        Some(rate) => fetched.div_ceil(rate) + reading.as_secs(),
-        None => reading.as_secs(),
-    };
+    plan.seconds = reading.as_secs();
+    if effort == PreviewEffort::Full
+        && let Some(rate) = rate(reader, first).await
+    {
+        plan.seconds += fetched.div_ceil(rate);
+        plan.bytes_per_second = rate;
+    }
     Ok(plan)
 }
 

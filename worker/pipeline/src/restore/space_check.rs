@@ -4,6 +4,7 @@
 //! - Only file systems that store data unchanged count. Others may compress data, and so may the server of a network file system.
 //! - Only data count, without holes and without the metadata of the image or the file system.
 //! - An in-place target has its space already. A replaced file stays until the new one is complete, so its space does not count as free.
+//! - The partial file of an earlier restore is adopted or removed, so its space counts as free.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -114,7 +115,10 @@ async fn needed(reader: &Arc<VaultReader>, disks: &[(&PlacedDisk<'_>, TargetSpac
 
 /// The free bytes at a target. None if they are unknown, and for devices.
 pub fn free(path: &Path, existing: Existing) -> Option<u64> {
-    room(path, existing).map(|room| room.free)
+    room(path, existing).map(|room| match existing {
+        Existing::InPlace => room.free,
+        Existing::Refuse | Existing::Overwrite => room.free + room.taken,
+    })
 }
 
 /// The free space for a disk at a path. None if it is unknown, and for devices.
@@ -144,6 +148,9 @@ fn room(path: &Path, existing: Existing) -> Option<TargetSpace> {
     Some(TargetSpace {
         device: found.dev(),
         free: blocks.saturating_mul(seen.f_frsize),
-        taken: if found.is_file() { found.blocks() * 512 } else { 0 },
+        taken: match found.is_file() {
+            true => found.blocks() * 512,
+            false => sink::space_of_temporary_files(path),
+        },
     })
 }

@@ -20,6 +20,20 @@ impl Agent {
         self.logs.spawn(calls::send_log(coordinator, id, log));
     }
 
+    /// Answers a look for the log of a running attempt, in the background.
+    pub(super) fn report_running_log(&mut self, look: &tresor_proto::v1::Look) {
+        let asked = look.log_of.unwrap_or_default();
+        let mut attempts = self.running.iter();
+        let running = attempts.find(|(id, _)| (id.job.0, id.epoch.0) == (asked.job, asked.epoch));
+        let log = running.and_then(|(_, running)| running.activity.log.pack("", Vec::new()));
+        let (coordinator, life, id) = (Arc::clone(&self.coordinator), self.life, look.id);
+        self.logs.spawn(async move {
+            if let Err(error) = coordinator.report_running_log(life, id, log.unwrap_or_default()).await {
+                tracing::debug!(%error, "could not report the log of a running attempt");
+            }
+        });
+    }
+
     /// Sends the traffic since the last report in the background. A lost report is not repeated.
     pub(super) fn report_traffic(&mut self) {
         if self.logs.len() >= LOGS_MAX {

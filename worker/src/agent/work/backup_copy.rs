@@ -1,6 +1,6 @@
 //! Copies a point of the lease's source vault into the lease's own vault.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use tresor_proto::v1;
@@ -57,12 +57,11 @@ async fn copy(job: &Job, source: &LeaseVault, work: &v1::BackupCopyWork) -> Resu
     let (mut engine, parent, _vault) = Box::pin(open_engine(job, &target)).await?;
 
     Box::pin(read_earlier_copies(job, &engine.vault, target.item, work)).await?;
-    let meter = OnceLock::new();
     let opening = job.vaults.open_with(
         (job.lease.id.job, super::traffic_task(&job.lease.work)),
         source,
         Vec::new(),
-        &meter,
+        &job.activity.other_meter,
     );
     let opened = Box::pin(job.unless_stopped(opening))
         .await

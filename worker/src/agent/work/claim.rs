@@ -8,6 +8,7 @@
 //! A claim that never reaches the log must not stay, because it would needlessly lock out the vault's owner. So a failed attempt withdraws its
 //! own claim. Like a restore, the attempt stops when its lease expires by its own clock ([`crate::agent::lease`]).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
@@ -44,7 +45,7 @@ use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::{AdoptedPoint, Claimed, FirstSlot, Outcome};
 use crate::agent::progress::Stage;
-use crate::agent::vaults::JobVault;
+use crate::agent::vaults::{JobVault, Meter};
 
 /// The name of the key slot whose secret a cluster keeps.
 const CLUSTER_SLOT: &str = "cluster";
@@ -56,6 +57,8 @@ const MANAGED_SLOT: &str = "key-manager";
 const PASSPHRASE_SLOT: &str = "passphrase";
 /// Points per call: a few hundred kilobytes, in one log entry.
 pub(super) const BATCH: usize = 500;
+/// How long the first request to a store may fail.
+const PROBE: Duration = Duration::from_secs(5);
 /// Timeout for withdrawing a claim, because the failed attempt must still be reported.
 const WITHDRAWING: Duration = Duration::from_secs(60);
 
@@ -67,11 +70,28 @@ pub(super) async fn run(job: &Job, make: Option<&FirstSlot>, term: u64) -> Resul
     Ok(done)
 }
 
+/// Fails within seconds if a store keeps failing, because a person waits. Any answer of the store will do, and a slow one gets its time.
+async fn probe(job: &Job, store: &OpenStore) -> Result<(), JobError> {
+    let _ = job
+        .activity
+        .other_meter
+        .set(Meter::begin(vec![Arc::clone(&store.counters)]));
+    let mut answer = std::pin::pin!(store.backend.length(names::HEADER));
+    while tokio::time::timeout(PROBE, &mut answer).await.is_err() {
+        if let Some(why) = job.activity.retried_error() {
+            let url = store.url.clone();
+            return Err(JobError::Unreachable { url, why });
+        }
+    }
+    Ok(())
+}
+
 async fn claim(job: &Job, make: Option<&FirstSlot>, term: u64) -> Result<AttemptSuccess, JobError> {
     job.enter(Stage::Claiming);
     let (id, url) = (job.lease.id.job, &job.lease.vault.url);
     let opening = job.vaults.opened_for(id, url, make.is_some());
     let store = job.unless_stopped(opening).await?;
+    job.unless_stopped(probe(job, &store)).await?;
     if let Some(slot) = make.filter(|_| job.lease.attempt <= 1) {
         match Box::pin(job.unless_stopped(make_vault(job, &store, slot))).await {
             Ok(made) => {

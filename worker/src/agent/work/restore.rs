@@ -21,7 +21,7 @@ use tresor_worker_hypervisor::live::{LiveConfig, LiveError, excluded, saved};
 use tresor_worker_pipeline::control::manifests::read_logged;
 use tresor_worker_pipeline::error::WorkerError;
 use tresor_worker_pipeline::restore::{
-    self, DisksRequest, Existing, PlacedDisk, RestoreOutcome, Target, choose_disks, make_folder, merge_gap,
+    self, DisksRequest, Existing, PlacedDisk, RestoreOutcome, Resumption, Target, choose_disks, make_folder, merge_gap,
     place_disks, refuse_wrong_names, refuse_wrong_targets,
 };
 
@@ -30,7 +30,7 @@ use crate::agent::job::{INDEX_PATIENCE, Job};
 use crate::agent::job_error::JobError;
 use crate::agent::paths::{disk_format, host_path};
 use crate::agent::port::{Outcome, RestoreWork};
-use crate::agent::progress::Stage;
+use crate::agent::progress::{Stage, StopCause};
 use crate::agent::vaults::JobVault;
 use crate::agent::wire;
 
@@ -141,7 +141,9 @@ pub(super) async fn run(job: &Job, work: &RestoreWork, allow_backing: bool) -> R
             &mut placed,
         )))
         .await?;
-    refuse_wrong_targets(&placed, existing)?;
+    // The restore compares the files that an earlier attempt may have completed, and refuses all others.
+    let is_repeated = work.is_repeated && existing == Existing::Refuse;
+    refuse_wrong_targets(&placed, if is_repeated { Existing::Overwrite } else { existing })?;
     refuse_saved(job.machines.as_ref(), &placed).await?;
     let secrets = job.machines.as_ref().map(|host| &host.secrets);
     let passphrase = secrets
@@ -168,7 +170,10 @@ pub(super) async fn run(job: &Job, work: &RestoreWork, allow_backing: bool) -> R
     make_folder(&placed, &to).map_err(|source| WorkerError::sink(first, source))?;
     job.unless_stopped(refuse_wrong_names(&reader, &placed)).await?;
 
-    let targets = Targets::Paths(existing, &access_of(&placed, allow_backing));
+    let targets = match is_repeated {
+        true => Targets::RepeatedPaths,
+        false => Targets::Paths(existing, &access_of(&placed, allow_backing)),
+    };
     let mut written = Box::pin(write(
         job,
         (&vault, &reader, &manifest),
@@ -210,6 +215,8 @@ impl From<WrittenDisks> for AttemptSuccess {
 pub(super) enum Targets<'a> {
     /// To their paths, with the access of each.
     Paths(Existing, &'a [DiskAccess]),
+    /// To new files, which an earlier attempt may have completed.
+    RepeatedPaths,
     /// To new disks that are open already.
     Sinks(Vec<Arc<dyn DiskSink>>),
 }
@@ -223,7 +230,12 @@ pub(super) async fn write(
 ) -> Result<WrittenDisks, JobError> {
     job.enter(Stage::Writing);
     let unfinished = job.vaults.unfinished();
+    let resumption = Resumption {
+        is_cancelled: &|| job.stop.cause() == Some(StopCause::Cancelled),
+        is_repeated: matches!(targets, Targets::RepeatedPaths),
+    };
     let (existing, access, sinks) = match targets {
+        Targets::RepeatedPaths => (Existing::Refuse, access_of(placed, false), Vec::new()),
         Targets::Paths(existing, access) => (existing, access.to_vec(), Vec::new()),
         Targets::Sinks(sinks) => (Existing::Refuse, access_of(placed, false), sinks),
     };
@@ -239,13 +251,19 @@ pub(super) async fn write(
         progress: job.activity.count(),
         cancel: job.stop.token(),
     };
-    let restored = restore::run_disks_with(reader, &request, &access, sinks, |disk, restored| {
-        let outcome = restored?;
-        match damage_text(disk, &outcome).filter(|_| !allow_damage) {
-            Some(what) => Err(damaged(manifest, format!("{what}; --allow-damage restores the rest"))),
-            None => Ok(outcome),
-        }
-    });
+    let restored = restore::run_disks_with(
+        reader,
+        &request,
+        (&access, Some(resumption)),
+        sinks,
+        |disk, restored| {
+            let outcome = restored?;
+            match damage_text(disk, &outcome).filter(|_| !allow_damage) {
+                Some(what) => Err(damaged(manifest, format!("{what}; --allow-damage restores the rest"))),
+                None => Ok(outcome),
+            }
+        },
+    );
     let outcomes = Box::pin(restored).await?;
     report_allowed_damage(job, &request, &outcomes)?;
     let (mut counts, mut warnings) = (Counts::default(), Vec::new());

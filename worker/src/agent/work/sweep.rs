@@ -309,6 +309,7 @@ mod tests {
             step: SweepStep::Alone,
             share: ItemShare::default(),
             open: BTreeSet::new(),
+            spared: BTreeSet::new(),
             papers: Vec::new(),
             ripe: 0,
             young: 0,

@@ -168,6 +168,7 @@ impl Cluster {
             format: String::new(),
             overwrite: false,
             in_place: false,
+            is_repeated: false,
             machine: None,
         })
     }

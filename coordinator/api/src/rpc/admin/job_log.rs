@@ -1,4 +1,5 @@
-//! Returns the workers' logs of a job's attempts. The logs are only on disk. If one is missing, the response says what is known instead.
+//! Returns the workers' logs of a job's attempts. The logs are only on disk, or still on their workers.
+//! If one is missing, the response says what is known instead.
 
 use tresor_coordinator_leader::presence::LastProgress;
 use tresor_coordinator_state::logs;
@@ -6,10 +7,11 @@ use tresor_coordinator_view::convert;
 use tresor_coordinator_view::error::found;
 use tresor_coordinator_view::explain::why_no_log;
 use tresor_proto::{attempt_log, v1};
-use tresor_vocabulary::ids::{Epoch, JobId};
+use tresor_vocabulary::ids::{Epoch, JobId, WorkerId};
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
+use crate::rpc::host_probe::DISKS_PATIENCE;
 use crate::rpc::refused::{Answer, Refused};
 
 /// An attempt from the state, with the explanation to give if its log is missing.
@@ -17,6 +19,8 @@ struct AttemptLogInfo {
     epoch: Epoch,
     message: v1::Attempt,
     has_log: bool,
+    /// Set while the attempt runs.
+    runs_on: Option<WorkerId>,
     why_none: String,
 }
 
@@ -40,6 +44,7 @@ impl Services {
                     epoch: attempt.epoch,
                     message: convert::attempt_message(state, first + place + 1, attempt),
                     has_log: state.has_log(attempt.epoch),
+                    runs_on: attempt.ended.is_none().then_some(attempt.worker),
                     why_none: why_no_log(state, attempt, heard, now),
                 }
             });
@@ -50,6 +55,10 @@ impl Services {
         let places = with_log.map(|attempt| logs::place(attempt.epoch)).collect::<Vec<_>>();
         // A log may have been deleted meanwhile, because the oldest logs are evicted.
         let mut rows = self.handle.rows(places).await?.into_iter();
+        let mut running = match found.last().and_then(|last| Some((last.epoch, last.runs_on?))) {
+            Some((epoch, worker)) => self.running_log(id, epoch, worker).await,
+            None => None,
+        };
         let attempts = found.into_iter().map(|found| {
             let row = if found.has_log { rows.next().flatten() } else { None };
             let read = row.map(|row| {
@@ -59,7 +68,10 @@ impl Services {
             let (log, why_none) = match read {
                 Some(Ok(log)) => (Some(log), String::new()),
                 Some(Err(why)) => (None, format!("cannot read the log: {why}")),
-                None => (None, found.why_none),
+                None => match running.take_if(|_| found.runs_on.is_some()) {
+                    Some(log) => (Some(log), String::new()),
+                    None => (None, found.why_none),
+                },
             };
             v1::JobAttemptLog {
                 attempt: Some(found.message),
@@ -72,6 +84,19 @@ impl Services {
             attempts: attempts.collect(),
             zone,
         })
+    }
+
+    /// Asks a worker for the log of its running attempt. Workers of earlier versions answer without one.
+    async fn running_log(&self, job: JobId, epoch: Epoch, worker: WorkerId) -> Option<v1::AttemptLog> {
+        let look = v1::Look {
+            log_of: Some(v1::LeaseId {
+                job: job.0,
+                epoch: epoch.0,
+            }),
+            ..Default::default()
+        };
+        let answer = self.looks.ask(&[worker].into(), look, DISKS_PATIENCE).await?;
+        attempt_log::decode(&answer.log).ok().filter(|_| !answer.log.is_empty())
     }
 }
 

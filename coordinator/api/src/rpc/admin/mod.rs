@@ -20,6 +20,7 @@ mod lending;
 mod limits;
 mod locks;
 mod machines;
+pub(crate) mod mass_restores;
 mod nodes;
 mod overview;
 mod pairings;

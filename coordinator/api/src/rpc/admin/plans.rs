@@ -3,11 +3,15 @@
 use std::collections::BTreeSet;
 
 use tresor_coordinator_leader::presence::LastHeartbeat;
+use tresor_coordinator_state::command::Work;
+use tresor_coordinator_state::work::InstantRestoreJob;
 use tresor_coordinator_state::work::{MachineRestoreJob, RollbackJob};
 use tresor_coordinator_view::convert;
 use tresor_coordinator_view::error::{found, shown};
 use tresor_coordinator_view::own_target;
+use tresor_coordinator_view::resolve;
 use tresor_proto::v1;
+use tresor_vocabulary::ids::{VaultId, WorkerId};
 
 use super::jobs::{restore_target, restore_worker, vault_of_point};
 use super::points::point_named;
@@ -29,7 +33,7 @@ impl Services {
         let target = restore_target(&message)?;
         let machine = message.machine.clone();
         let seen = (self.presence(), self.clock.monotonic_ms());
-        let (worker, host, mut look, wrapped, vault) = self
+        let (worker, host, look, wrapped, vault) = self
             .look(|state| {
                 let point = point_named(state, &message.point)?;
                 let worker = restore_worker(state, &seen, &message, point)?;
@@ -78,22 +82,7 @@ impl Services {
                 Ok((worker, host, look, vault.spec.key.clone(), id))
             })
             .await?;
-        let key = self.any_key(vault, &wrapped)?;
-        if let Some(vault) = &mut look.vault {
-            vault.key = key;
-            self.add_keys(vault);
-        }
-        let answer = self
-            .looks
-            .ask_once_able(&BTreeSet::from([worker]), look, PLAN_PATIENCE)
-            .await;
-        let answer = answer.ok_or_else(|| {
-            let why = format!("worker {host} did not say in time what it would do");
-            Refused::held(why, format!("tresor worker show {host}"))
-        })?;
-        let mut plan = answer
-            .plan
-            .ok_or_else(|| Refused::held(shown(&answer.message), shown(&answer.hint)))?;
+        let mut plan = self.ask_for_plan((worker, &host), look, (vault, &wrapped)).await?;
         self.handle.read(|state| {
             let failures = tresor_coordinator_view::keys::failures(state, &self.known(), vault);
             if state.managed_keys(vault).is_some() && plan.key_access.is_empty() || !failures.is_empty() {
@@ -107,6 +96,57 @@ impl Services {
         // Limits do not throttle an instant recovery.
         let limit = message.limit.filter(|_| !message.start_now);
         Ok(within(plan, limit.and_then(|limit| limit.download)))
+    }
+
+    /// Asks the worker of one restore of a mass restore for its plan.
+    pub(super) async fn preview_work(&self, work: &Work, is_brief: bool) -> Answer<v1::RestorePlan> {
+        let (point, host, target) = work.restore().ok_or(Refused::Bug("a mass restore has other work"))?;
+        let machine = match work {
+            Work::RestoreMachine(MachineRestoreJob { machine, .. })
+            | Work::StartMachine(InstantRestoreJob { machine, .. }) => Some(machine.message()),
+            _ => None,
+        };
+        let (worker, look, id, wrapped) = self.handle.read(|state| {
+            let id = vault_of_point(state, point)?;
+            let vault = found(state.vaults().get(&id), "vault", id)?;
+            let restore = target
+                .message(state, point)
+                .map_err(|_| Refused::missing("point", point))?;
+            let look = v1::Look {
+                restore: Some(v1::RestoreWork { machine, ..restore }),
+                vault: Some(lease::vault_message(state, id, vault)),
+                start_now: work.is_detached(),
+                is_brief,
+                ..Default::default()
+            };
+            Ok::<_, Refused>((resolve::worker(state, host)?, look, id, vault.spec.key.clone()))
+        })?;
+        self.ask_for_plan((worker, host), look, (id, &wrapped)).await
+    }
+
+    /// Adds the vault's key to a look, and waits for the worker's answer.
+    async fn ask_for_plan(
+        &self,
+        (worker, host): (WorkerId, &str),
+        mut look: v1::Look,
+        (vault, wrapped): (VaultId, &[u8]),
+    ) -> Answer<v1::RestorePlan> {
+        let key = self.any_key(vault, wrapped)?;
+        if let Some(vault) = &mut look.vault {
+            vault.key = key;
+            self.add_keys(vault);
+        }
+        let answer = self
+            .looks
+            .ask_once_able(&BTreeSet::from([worker]), look, PLAN_PATIENCE)
+            .await;
+        let answer = answer.ok_or_else(|| {
+            let why = format!("worker {host} did not say in time what it would do");
+            Refused::held(why, format!("tresor worker show {host}"))
+        })?;
+        answer
+            .plan
+            .ok_or_else(|| Refused::held(shown(&answer.message), shown(&answer.hint)))
     }
 }
 

@@ -29,6 +29,7 @@ pub mod lease;
 mod leave;
 mod machines;
 mod observations;
+mod progress;
 mod providers;
 mod regrant;
 mod report_parsing;

@@ -6,7 +6,7 @@ use tresor_coordinator_leader::capabilities::Capabilities;
 use tresor_coordinator_leader::capacity::VaultSpace;
 use tresor_coordinator_leader::presence::{JobProgress, ReportedLease};
 use tresor_coordinator_leader::shares::{ReportedShare, ShareGrant, WHOLE};
-use tresor_coordinator_leader::unfinished::{DISKS_MAX, UnfinishedDisk};
+use tresor_coordinator_leader::unfinished::{DISKS_MAX, PartialFile, UnfinishedDisk};
 use tresor_coordinator_raft::store::ENTRY_BYTES_MAX;
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{
@@ -149,6 +149,7 @@ pub(super) fn said(leases: Vec<v1::LeaseProgress>) -> Answer<Vec<ReportedLease>>
                 bytes_stored: lease.bytes_stored,
                 served: lease.served,
                 bytes_per_second: 0,
+                retried_error: cut(&lease.retried_error),
             },
         })
     };
@@ -472,6 +473,18 @@ pub(super) fn unfinished(said: &[v1::UnfinishedDisk]) -> Vec<UnfinishedDisk> {
             item: cut(&said.item),
             point: PointId::from_slice(&said.point).ok()?,
             since: time("unfinished.since", &said.since).ok()?,
+        })
+    };
+    said.iter().take(DISKS_MAX).filter_map(read).collect()
+}
+
+/// Parses the partial files among a worker's unfinished disks.
+pub(super) fn partial_files(said: &[v1::UnfinishedDisk]) -> Vec<PartialFile> {
+    let read = |said: &v1::UnfinishedDisk| {
+        Some(PartialFile {
+            path: path("unfinished.partial_file", &said.partial_file).ok()?,
+            target: path("unfinished.path", &said.path).ok()?,
+            bytes: said.bytes,
         })
     };
     said.iter().take(DISKS_MAX).filter_map(read).collect()

@@ -302,6 +302,12 @@ impl AgentService {
         if failure.kind == failure::Kind::Full && !of_machine {
             self.note_full(job);
         }
+        let progress = tresor_coordinator_state::unfinished_backups::AttemptProgress {
+            done: request.bytes_done,
+            total: request.bytes_total,
+            stored: request.bytes_stored,
+        };
+        self.record_progress(worker, (job, epoch), progress, true).await;
         if let Some(backup) = self.running_backup(worker, (job, epoch)) {
             self.note_backup_failed(backup, &failure, of_machine);
         }

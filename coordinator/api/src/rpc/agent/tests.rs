@@ -154,7 +154,7 @@ impl Story {
             bytes_done: 5,
             bytes_total: 10,
             bytes_stored: 1,
-            served: Vec::new(),
+            ..Default::default()
         });
         let request = v1::BeatRequest {
             life: LIFE.to_vec().into(),

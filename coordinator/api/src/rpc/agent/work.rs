@@ -6,6 +6,7 @@ use tokio::time::Instant;
 use tresor_coordinator_leader::capabilities::Capabilities;
 use tresor_coordinator_leader::presence::ReportedLease;
 use tresor_coordinator_leader::registration::Applicant;
+use tresor_coordinator_leader::stalls;
 use tresor_coordinator_leader::{placement, relays};
 use tresor_coordinator_node::node::NodeError;
 use tresor_coordinator_state::State;
@@ -13,6 +14,7 @@ use tresor_coordinator_state::command::{Command, Work};
 use tresor_coordinator_state::entry::Actor;
 use tresor_coordinator_state::reply::Reply;
 use tresor_coordinator_state::rows::{Vault, Worker};
+use tresor_coordinator_state::unfinished_backups::AttemptProgress;
 use tresor_coordinator_view::convert;
 use tresor_coordinator_view::own_target::displaced_machine;
 use tresor_coordinator_view::scope::over_quota;
@@ -466,6 +468,8 @@ impl AgentService {
             let jobs: Vec<JobId> = said.iter().map(|lease| lease.job).collect();
             let disks = report_parsing::unfinished(&request.unfinished);
             presence.unfinished.note(state, worker, disks, &jobs);
+            let partial_files = report_parsing::partial_files(&request.unfinished);
+            presence.unfinished.note_partial_files(worker, partial_files);
             let answer = presence.beat(state, worker, life, &said, now);
             let shares = presence.share(
                 state,
@@ -476,6 +480,22 @@ impl AgentService {
             );
             let over = detached::over(state, &request.apart);
             (answer, shares, drained, convert::coordinators(state), over)
+        });
+        for lease in said
+            .iter()
+            .filter(|lease| answer.held.contains(&(lease.job, lease.epoch)))
+        {
+            let progress = AttemptProgress {
+                done: lease.progress.bytes_done,
+                total: lease.progress.bytes_total,
+                stored: lease.progress.bytes_stored,
+            };
+            self.record_progress(worker, (lease.job, lease.epoch), progress, false)
+                .await;
+        }
+        let yields = self.services.handle.read(|state| {
+            let now = (self.services.now(state), now);
+            stalls::yielding_attempt(state, &mut self.services.known(), worker, now)
         });
         // ◆ Include ended jobs: a user may have abandoned one without its worker, and its VM still runs.
         let read = detached::points_of(&request.apart, &[ended.as_slice(), &unknown].concat());
@@ -488,7 +508,7 @@ impl AgentService {
             true => tresor_coordinator_leader::checks::claim_checks(state, &mut self.services.known(), worker, now),
             false => Vec::new(),
         });
-        let ids = |leases: Vec<(JobId, Epoch)>| {
+        let ids = |leases: Vec<(JobId, Epoch)>| -> Vec<v1::LeaseId> {
             let id = |(job, epoch): (JobId, Epoch)| v1::LeaseId {
                 job: job.0,
                 epoch: epoch.0,
@@ -496,6 +516,7 @@ impl AgentService {
             leases.into_iter().map(id).collect()
         };
         Ok(v1::BeatResponse {
+            yields: ids(Vec::from_iter(yields)).pop(),
             held: ids(answer.held),
             cancelled: ids(answer.cancelled),
             drained,

@@ -71,6 +71,7 @@ pub(in super::super) fn damage() -> (Vec<Entry>, Bench) {
     roll_back(&mut bench, vault, worker);
     price_and_use(&mut bench, vault);
     super::sites::observe_start_plan(&mut bench);
+    store_without_point_and_restore_many(&mut bench, worker);
     (bench.log.take().unwrap(), bench)
 }
 
@@ -101,6 +102,78 @@ fn price_and_use(bench: &mut Bench, vault: VaultId) {
         Actor::Cluster,
         Command::Observe(Observation::Traffic(vault, Tagged(traffic))),
     );
+}
+
+fn store_without_point_and_restore_many(bench: &mut Bench, worker: WorkerId) {
+    use crate::mass_restores::{HostRoom, Hosts, MassChange, MassOptions, Needs, PlannedItem};
+    use crate::unfinished_backups::AttemptProgress;
+
+    let (vault, item, point) = (VaultId([121; 16]), ItemId([121; 16]), PointId([121; 16]));
+    bench.vault(vault, "many", worker);
+    bench.does(Command::Protect {
+        item,
+        spec: crate::testing::item_spec("large", vault, None),
+        also: true,
+    });
+    let back_up = |bench: &mut Bench| {
+        let work = Work::Backup(crate::work::BackupJob { item, keep_until: None });
+        let job = bench.queue(JobSpec::at_once(vault, work, bench.now));
+        bench.lease(job, worker)
+    };
+    let first = back_up(bench);
+    let made = CommittedPoint {
+        time: bench.now,
+        ..committed(&bench.state, point)
+    };
+    bench.commit(first, made).unwrap();
+    let second = back_up(bench);
+    let progress = Tagged(AttemptProgress {
+        done: 1,
+        total: 2,
+        stored: 3,
+    });
+    bench.by(
+        Actor::Cluster,
+        Command::Observe(Observation::Progress(second.job, second.epoch, progress)),
+    );
+
+    let host = bench.state.workers().get(&worker).unwrap().name.clone();
+    let room = HostRoom {
+        space: Some(4),
+        memory: None,
+    };
+    let hosts = Tagged(Hosts::from([(host.clone(), room)]));
+    let planned = |name: &str, host| PlannedItem {
+        item,
+        name: name.to_owned(),
+        point: Some(point),
+        is_disks_only: true,
+        priority: 5,
+        needs: Needs::default(),
+        host,
+        is_bound: false,
+    };
+    let items = vec![
+        planned("large", Ok(host.clone())),
+        planned("other", Err(String::from("no room"))),
+    ];
+    let options = Tagged(MassOptions {
+        folder: String::from("/srv/many"),
+        ..MassOptions::default()
+    });
+    let id = bench.made(
+        Actor::Founder,
+        Command::MassRestore(MassChange::Start(options, hosts.clone(), items)),
+    );
+    for change in [
+        MassChange::Move(id, vec![(0, host.clone())]),
+        MassChange::QueueNext(id),
+        MassChange::Retry(id, hosts, vec![(1, host)]),
+        MassChange::Cancel(id),
+        MassChange::Unpin(id),
+    ] {
+        bench.does(Command::MassRestore(change));
+    }
 }
 
 fn remove_with_unwritten_hold(bench: &mut Bench, worker: WorkerId) {

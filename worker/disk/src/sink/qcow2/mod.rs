@@ -5,6 +5,8 @@
 mod allocation;
 
 use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -14,13 +16,17 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::{RwLock, RwLockReadGuard};
 use tresor_worker_host::blocking::lock;
 
-use self::allocation::{Allocation, blocks};
+use self::allocation::{Allocation, block_map, blocks};
+use super::new_file::NewFile;
 use super::raw::RawSink;
-use super::{DiskSink, Extent, SinkError, SinkSpec, check_range, is_device};
+use super::temporary::Tag;
+use super::{DiskSink, Extent, PartialFile, SinkError, SinkSpec, check_range, is_device};
 
 /// QEMU writes larger disks, because it keeps their tables in the file and not in memory.
 const SIZE_MAX: u64 = 4 << 40;
 const SECTOR: u64 = 512;
+/// The block map is saved after so many new blocks. A kill loses them, and each has 1 MiB.
+const UNSAVED_BLOCKS_MAX: usize = 8;
 /// Elsewhere the unused clusters might take space. The numbers are from statfs(2): ext2 to ext4, XFS, Btrfs, ZFS, tmpfs, overlayfs and NFS.
 const SPARSE_FILE_SYSTEMS: [u32; 7] = [
     0xef53,
@@ -38,6 +44,9 @@ pub(super) struct Qcow2Sink {
     size: u64,
     file: RawSink,
     allocation: Arc<Mutex<Allocation>>,
+    is_zeroed: bool,
+    /// The number of blocks in the saved block map. Its lock keeps an older page from overwriting a newer one.
+    saved_blocks: tokio::sync::Mutex<usize>,
     /// Writers share this lock, so the tables include every write that has succeeded.
     phase: RwLock<Phase>,
 }
@@ -66,13 +75,60 @@ impl Qcow2Sink {
         if !Self::suits(spec) {
             return Ok(None);
         }
-        Ok(Some(Self {
+        let new = NewFile::create(spec)?;
+        Ok(Some(Self::new(spec, new, Allocation::new(spec.size))))
+    }
+
+    /// See [`super::create_or_resume`]. `None` if QEMU must write this image. This call blocks.
+    pub(super) fn resume(spec: &SinkSpec) -> Result<Option<(Self, PartialFile)>, SinkError> {
+        if !Self::suits(spec) {
+            return Ok(None);
+        }
+        let tag = Tag::of(spec, "qcow2");
+        let (mut new, (allocation, adopted)) = match NewFile::adopt(spec, tag)? {
+            Some(new) => {
+                let read = reopen(&new.file, spec.size);
+                (
+                    new,
+                    read.map_err(|source| SinkError::from_io("resume", &spec.path, source))?,
+                )
+            }
+            None => (
+                NewFile::create_tagged(spec, tag)?,
+                (Allocation::new(spec.size), Vec::new()),
+            ),
+        };
+        new.stays = true;
+        let path = new.temporary.clone();
+        Ok(Some((Self::new(spec, new, allocation), PartialFile { path, adopted })))
+    }
+
+    fn new(spec: &SinkSpec, new: NewFile, allocation: Allocation) -> Self {
+        let is_zeroed = allocation.block_count() == 0;
+        Self {
             path: spec.path.clone(),
             size: spec.size,
-            file: RawSink::create_growing(spec)?,
-            allocation: Arc::default(),
+            file: RawSink::growing(spec, new, is_zeroed),
+            is_zeroed,
+            saved_blocks: allocation.block_count().into(),
+            allocation: Arc::new(Mutex::new(allocation)),
             phase: RwLock::new(Phase::Open),
-        }))
+        }
+    }
+
+    /// Writes the block map, if it lacks at least `unsaved_min` blocks.
+    async fn save_block_map(&self, unsaved_min: usize) -> Result<(), SinkError> {
+        let mut saved = self.saved_blocks.lock().await;
+        let (count, (offset, pages)) = {
+            let allocation = lock(&self.allocation);
+            if allocation.block_count() < *saved + unsaved_min {
+                return Ok(());
+            }
+            (allocation.block_count(), allocation.block_map_from(*saved))
+        };
+        self.file.write(offset, vec![pages.into()]).await?;
+        *saved = count;
+        Ok(())
     }
 
     async fn keep_open(&self) -> Result<RwLockReadGuard<'_, Phase>, SinkError> {
@@ -88,6 +144,7 @@ impl Qcow2Sink {
         let mut phase = self.phase.write().await;
         if *phase != Phase::Closed {
             *phase = Phase::Closing;
+            self.save_block_map(1).await?;
             let (allocation, size) = (Arc::clone(&self.allocation), self.size.next_multiple_of(SECTOR));
             let written = self.file.alone("write", move |file| {
                 lock(&allocation).write_metadata(size, |bytes, offset| file.write_all_at(bytes, offset))
@@ -128,6 +185,19 @@ impl Qcow2Sink {
     }
 }
 
+/// Reads the block map of an adopted file.
+///
+/// ◆ The file is cut after the mapped blocks, because a new block must read as zeros.
+fn reopen(file: &File, size: u64) -> io::Result<(Allocation, Vec<Extent>)> {
+    let place = block_map(size);
+    let length = file.metadata()?.len().saturating_sub(place.offset).min(place.length);
+    let mut map = vec![0; length as usize];
+    file.read_exact_at(&mut map, place.offset)?;
+    let (allocation, adopted) = Allocation::of_block_map(size, &map);
+    file.set_len(allocation.data_end())?;
+    Ok((allocation, adopted))
+}
+
 /// Takes the first `length` bytes, without copying them.
 fn take(data: &mut VecDeque<Bytes>, mut length: usize) -> Vec<Bytes> {
     let mut taken = Vec::new();
@@ -150,7 +220,7 @@ impl DiskSink for Qcow2Sink {
     }
 
     fn is_zeroed(&self) -> bool {
-        true
+        self.is_zeroed
     }
 
     async fn write(&self, offset: u64, data: Vec<Bytes>) -> Result<(), SinkError> {
@@ -159,7 +229,8 @@ impl DiskSink for Qcow2Sink {
 
     async fn write_runs(&self, runs: Vec<(u64, Vec<Bytes>)>) -> Result<(), SinkError> {
         let _open = self.keep_open().await?;
-        self.file.write_runs(self.allocate(runs)?).await
+        self.file.write_runs(self.allocate(runs)?).await?;
+        self.save_block_map(UNSAVED_BLOCKS_MAX).await
     }
 
     async fn zero(&self, extent: Extent) -> Result<(), SinkError> {
@@ -208,6 +279,8 @@ impl DiskSink for Qcow2Sink {
     }
 
     async fn abandon(&self) {
+        // If this fails, the next restore fetches these blocks again.
+        let _ = self.save_block_map(1).await;
         self.file.abandon().await;
     }
 }

@@ -38,6 +38,7 @@ async fn told(story: &Story, worker: WorkerId, wait_ms: u32) -> v1::NextLeaseRes
 async fn report(story: &Story, worker: WorkerId, id: u64, message: &str) {
     let request = v1::ReportLookRequest {
         diff: None,
+        log: Default::default(),
         kind: String::new(),
         life: LIFE.to_vec().into(),
         id,

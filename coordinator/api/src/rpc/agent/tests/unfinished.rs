@@ -9,7 +9,7 @@ fn disk(path: &str) -> v1::UnfinishedDisk {
         item: String::from("web"),
         disk: String::from("vda"),
         since: String::from("2026-11-20T12:00:00Z"),
-        format: String::new(),
+        ..Default::default()
     }
 }
 
