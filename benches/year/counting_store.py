@@ -48,9 +48,18 @@ class Link:
     def __init__(self, round_trip_seconds: float, bits_per_second: float) -> None:
         self.round_trip_seconds, self.bits_per_second = round_trip_seconds, bits_per_second
         self.lock, self.free_at = threading.Lock(), 0.0
+        # The bytes since the first whole block, and the time of that block.
+        self.bulk_bytes, self.bulk_begun = 0, 0.0
+
+    def use(self) -> float:
+        """The share of the time in which the link was busy, from the first whole block to the last byte."""
+        return 8 * self.bulk_bytes / self.bits_per_second / (self.free_at - self.bulk_begun)
 
     def send(self, length: int) -> None:
         with self.lock:
+            if length == BLOCK and not self.bulk_begun:
+                self.bulk_begun = time.monotonic()
+            self.bulk_bytes += length if self.bulk_begun else 0
             # A late thread may catch up for some milliseconds, as a socket's buffer would allow.
             self.free_at = max(self.free_at, time.monotonic() - 0.005) + 8 * length / self.bits_per_second
             wait = self.free_at - time.monotonic()

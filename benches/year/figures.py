@@ -51,6 +51,7 @@ class Ageing:
     oldest: Traffic | None = None
     copy: Traffic | None = None
     link_seconds: float = 0
+    far_link_use: float = 0
     marking: Marking = field(default_factory=Marking)
 
     def restores(self) -> list[tuple[int, float]]:
@@ -96,6 +97,7 @@ ROWS: list[tuple[str, Column]] = [
     ("restore of the oldest point, the same", lambda year: year.over_fresh(year.oldest)),
     ("requests for each restored GiB", Ageing.requests_per_gib),
     ("restore at 30 ms and 100 Mbit/s, s", lambda year: year.link_seconds),
+    ("its use of a link with 80 ms and 1 Gbit/s", lambda year: year.far_link_use),
     ("stored, MB", lambda year: year.nights[-1].stored / 1e6),
     ("last month's backups and daily verifies: uploaded, MB", lambda year: year.backups().uploaded / 1e6),
     ("downloaded, MB", lambda year: year.backups().downloaded / 1e6),

@@ -29,6 +29,7 @@ RELEASE = "79ba9e7f"
 PRICES = f"storage={STORAGE_PRICE},download={DOWNLOAD_PRICE}"
 YEAR, RESTORE_EVERY = 365, 15
 LINK_ROUND_TRIP_SECONDS, LINK_BITS_PER_SECOND, LINK_ROUNDS = 0.030, 100e6, 3
+FAR_ROUND_TRIP_SECONDS, FAR_BITS_PER_SECOND = 0.080, 1e9
 
 # Starts a program with a bucket and a disk.
 Start = Callable[[Place, str, Path], Program]
@@ -81,6 +82,13 @@ def pass_night(program: Program, night: int, fresh: Fresh | None) -> Night:
     return replace(figures, fresh=fresh, restore=program.restore_newest().traffic, stored=program.stored())
 
 
+def use_far_link(place: Place, program: Program) -> float:
+    link = place.store.link = Link(FAR_ROUND_TRIP_SECONDS, FAR_BITS_PER_SECOND)
+    program.restore_newest()
+    place.store.link = None
+    return link.use()
+
+
 def measure_last_night(place: Place, programs: dict[str, Program], ageing: dict[str, Ageing]) -> None:
     for name, program in programs.items():
         if isinstance(program, Tresor):
@@ -91,8 +99,9 @@ def measure_last_night(place: Place, programs: dict[str, Program], ageing: dict[
     place.store.link = Link(LINK_ROUND_TRIP_SECONDS, LINK_BITS_PER_SECOND)
     rounds = [{name: program.restore_newest() for name, program in programs.items()} for _ in range(LINK_ROUNDS)]
     place.store.link = None
-    for name in programs:
+    for name, program in programs.items():
         ageing[name].link_seconds = statistics.median(restores[name].seconds for restores in rounds)
+        ageing[name].far_link_use = statistics.median(use_far_link(place, program) for _ in range(LINK_ROUNDS))
 
 
 def age(place: Place, disk: Disk, chosen: list[Variant], released: Path, nights: int) -> dict[str, Ageing]:
