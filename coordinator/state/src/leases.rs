@@ -243,8 +243,9 @@ impl State {
         work.part(self.clock.applied);
         let cancelled = cancelled || work.items().is_empty() && !all.is_empty();
         let vault = job.spec.vault;
-        if let Some(attempt) = job.running() {
-            self.close_session(attempt.session);
+        if let Some(session) = job.running().map(|attempt| attempt.session) {
+            self.close_session(session);
+            self.count_unfinished_upload(vault, &all, session);
         }
         if let (Work::Store(StoreJob { store, task }), Some(failure)) = (&work, failure) {
             self.note_store_failed((vault, *store, *task), id, failure);

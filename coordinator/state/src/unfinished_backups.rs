@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::{Refusal, Reply};
+use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, SessionId, VaultId};
 
 use super::State;
-use super::command::{SweepKind, SweepSpec};
+use super::command::{SweepKind, SweepSpec, Work};
 use super::entry::Time;
 use super::tagged::Tagged;
 
@@ -41,6 +42,8 @@ pub struct UnfinishedBackup {
     /// The bytes that all but the last have stored.
     stored_before: u64,
     pub last: AttemptProgress,
+    /// For a backup copy: the original item. The copy item exists only with its first point.
+    pub source: Option<ItemId>,
 }
 
 impl UnfinishedBackup {
@@ -103,12 +106,30 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let (job, attempt) = self.attempt(id, epoch)?;
         let (vault, session, now) = (job.spec.vault, attempt.session, self.clock.now);
+        let source = match &job.spec.work {
+            Work::BackupCopy(copy) => Some(copy.source),
+            _ => None,
+        };
         for item in job.spec.work.items().to_vec() {
             let Tagged(mut row) = self.unfinished_backups.remove(&(vault, item)).unwrap_or_default();
             row.add(session, progress, now);
+            row.source = source;
             self.unfinished_backups.insert((vault, item), Tagged(row));
         }
         Ok(Reply::Done)
+    }
+
+    /// Counts what an attempt without a point has stored towards its vault's quota. The next attempt uploads only the rest.
+    pub(crate) fn count_unfinished_upload(&mut self, vault: VaultId, items: &[ItemId], session: SessionId) {
+        let mut rows = items
+            .iter()
+            .filter_map(|item| self.unfinished_backups.get(&(vault, *item)));
+        let row = rows.find(|row| row.sessions.last() == Some(&session));
+        let counts = Counts {
+            bytes_stored: row.map_or(0, |row| row.last.stored),
+            ..Counts::default()
+        };
+        self.add_stored(vault, counts);
     }
 
     /// Whether a vault needs the space of all its unfinished backups. A purged point may also have data in their packs.

@@ -61,6 +61,8 @@ const UPKEEP: Duration = Duration::from_secs(30);
 const LOGS_LEAVING: Duration = Duration::from_secs(3);
 /// How long a shutdown waits for the attempts' final reports. A new leader is elected within seconds.
 const LEAVING: Duration = Duration::from_secs(15);
+/// How long a stopping worker waits to hear whether its restores were cancelled.
+const LAST_HEARTBEAT: Duration = Duration::from_secs(1);
 
 /// How long an ephemeral worker runs without an answered heartbeat. The cluster has forgotten it by then, so only a new join helps.
 const FORGOTTEN: Duration = Duration::from_secs(600);
@@ -650,7 +652,11 @@ impl Agent {
 
     fn begin_leaving(&mut self, now: Instant) {
         self.desk.close();
-        let stop_jobs = now + self.config.finish_time;
+        let mut stop_jobs = now + self.config.finish_time;
+        if self.running.values().any(|running| running.is_restore) {
+            self.nudge(now);
+            stop_jobs = stop_jobs.max(now + LAST_HEARTBEAT);
+        }
         tracing::info!(running = self.running.len(), "the worker is stopping");
         // Detached work continues without this worker, and the next worker needs its jobs at once.
         for running in self.running.values().filter(|running| running.outlives_worker) {

@@ -24,6 +24,8 @@ pub(super) struct RunningAttempt {
     /// Whether a backup or a restore may start on the attempt's permit.
     pub(super) shares_permit: bool,
     pub(super) outlives_worker: bool,
+    /// Whether the attempt leaves partial files, unless its job was cancelled.
+    pub(super) is_restore: bool,
     pub(super) activity: Arc<Activity>,
     pub(super) stop: Stop,
     pub(super) give_up: CancellationToken,
@@ -74,6 +76,7 @@ impl RunningAttempt {
                             )
                     )
                 ),
+            is_restore: matches!(work, Some(Work::Restore(_))),
             outlives_worker: mode == Some(Mode::Detached),
             activity: Arc::default(),
             stop,

@@ -65,10 +65,9 @@ pub(crate) fn warn(app: &App, of: &MassRestore) {
 }
 
 async fn watch(app: &App, cluster: &Cluster, watched: MassRestore) -> Result<Answer, CliError> {
-    let id = watched.id;
     let mut restores = Restores::of(app, cluster, watched).await?;
     restores.wait(app, cluster).await?;
-    let ended = cluster.get_mass_restore(id).await?;
+    let ended = restores.mass.take().unwrap_or_default();
     let code = restores.code(app, false);
     let code = code.or((ended.failed + ended.cancelled > 0).then_some(Code::Failed));
     Ok(answer(app, &ended).with_code(code.unwrap_or(Code::Done)))

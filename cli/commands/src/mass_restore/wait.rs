@@ -98,6 +98,10 @@ impl Restores {
                 return Err(error);
             }
         }
+        // The last jobs may have ended after the last look at their items.
+        if let Some(mass) = &mut self.mass {
+            *mass = cluster.get_mass_restore(mass.id).await?;
+        }
         Ok(())
     }
 

@@ -212,7 +212,7 @@ pub(super) async fn place(
     let not_text = || CliError::usage(format!("{}: paths in a cluster must be UTF-8", to.display()));
     let text = to.to_str().ok_or_else(not_text)?;
     let placed = match args.points.len() {
-        1 => parse_place(text)?,
+        1 if cluster.is_of_home() => parse_place(text)?,
         _ => parse_places(text)?,
     };
     let named = [

@@ -106,9 +106,9 @@ pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliErro
     if has_items {
         match Box::pin(mass::start(app, &cluster, request)).await {
             Ok(started) => restores = Restores::of(app, &cluster, started).await?,
-            // The cluster is older, or the caller's role is limited.
+            // The cluster is older, or the caller's role is limited. An unknown host is reported for each item.
             Err(ClusterError::Refused(refusal))
-                if is_released && matches!(refusal.kind, Kind::Unsupported | Kind::Denied) =>
+                if is_released && matches!(refusal.kind, Kind::Unsupported | Kind::Denied | Kind::Missing) =>
             {
                 restores.jobs = start_singly(app, &cluster, singles, &mut refused).await?;
             }

@@ -82,9 +82,8 @@ fn the_next_point_a_quota_a_full_store_and_a_request_end_that() {
     let causes: [fn(&mut Story, ItemId); 4] = [
         |story, item| _ = story.backs_up(item),
         |story, _| {
-            let other = story.protect("other", None);
-            story.does(Command::Access(crate::access::AccessChange::Quota(MAIN, Some(100))));
-            story.uploads(other, MAIN, story.worker, 100);
+            // The unfinished backup alone fills the quota.
+            story.does(Command::Access(crate::access::AccessChange::Quota(MAIN, Some(1 << 30))));
             assert!(story.state.has_packs_to_give_up(MAIN, story.now));
         },
         |story, _| assert!(spared(story, SweepKind::Daily, true).is_empty()),

@@ -170,6 +170,12 @@ fn runs(seen: ClusterView<'_>, id: JobId, job: &Job) -> Vec<String> {
             progress.bytes_done,
             progress.bytes_total
         ));
+        if !progress.retried_error.is_empty() {
+            because.push(format!(
+                "It has retried this error: {}.",
+                shown(&progress.retried_error)
+            ));
+        }
     }
     let helpers = Vec::from_iter(
         seen.state

@@ -29,7 +29,7 @@ pub fn item_message(state: &State, presence: &Presence, options: &MassOptions, i
         .unwrap_or_default();
     let why = match (item_state, &item.end) {
         (JobState::Failed, Some(ItemEnd::Failed(why))) => why.clone(),
-        (JobState::Queued, _) => {
+        (JobState::Queued | JobState::Cancelled, _) => {
             let failure = job.and_then(|job| job.attempts.last()?.failure.as_ref());
             failure.map(|failure| failure.message.clone()).unwrap_or_default()
         }

@@ -84,7 +84,7 @@ impl Wanted<'_> {
                 (false, ..) => "all of its recovery points are damaged; `tresor vault verify` says more",
                 (true, Some(_), _) => "it has no recovery point that old",
                 (true, None, true) => "it has no clean recovery point",
-                (true, None, false) => "it has no recovery point any more",
+                (true, None, false) => "it has no recovery point",
             }));
         };
         if self.warns_of_damage && points.first() != Some(&point) {
@@ -266,8 +266,11 @@ pub fn select(state: &State, request: &v1::MassRestoreRequest) -> Result<Selecti
         warns_of_damage: request.all || at.is_some() || request.last_clean,
     };
     let named = named_items(state, request)?;
-    if named.is_empty() || named.len() > MASS_ITEMS_MAX {
-        let rule = format!("are {}; one mass restore has 1 to {MASS_ITEMS_MAX}", named.len());
+    if named.is_empty() {
+        return Err(RequestError::invalid("selection", "matches no item"));
+    }
+    if named.len() > MASS_ITEMS_MAX {
+        let rule = format!("are {}; one mass restore has at most {MASS_ITEMS_MAX}", named.len());
         return Err(RequestError::invalid("items", rule));
     }
     let original = |item: ItemId| {

@@ -54,7 +54,7 @@ pub(super) fn backups(seen: ClusterView<'_>, said: &mut Vec<String>) {
     let is_interrupted = |row: &UnfinishedBackup| row.sessions.iter().any(|id| !state.sessions().contains(id));
     let rows = Vec::from_iter(state.unfinished_backups().filter(|(.., row)| is_interrupted(row)));
     for (vault, item, row) in rows.iter().take(NAMED_MAX) {
-        let source = state.source_of(*item);
+        let source = row.source;
         let what = match (state.newest_point(*item), source) {
             (None, None) => "first backup",
             (None, Some(_)) => "first backup copy",

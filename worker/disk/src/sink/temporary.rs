@@ -147,10 +147,13 @@ fn is_owned(stat: &Metadata, target: &Path) -> bool {
     owner.is_ok_and(|owner| owner == stat.uid())
 }
 
-/// Removes a target's leftover files. Errors are ignored.
+/// Removes a target's leftover files, unless another user owns them. Errors are ignored.
 pub(super) fn remove_abandoned(target: &Path) {
     for listed in list(target) {
         let Ok(file) = open(&listed.path) else { continue };
+        if !file.metadata().is_ok_and(|stat| is_owned(&stat, target)) {
+            continue;
+        }
         let is_abandoned = match listed.uses_flock {
             true => rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok(),
             false => matches!(lock(&file), Ok(true)),

@@ -49,15 +49,18 @@ fn check_may_replace(caller: &Caller, options: &MassOptions) -> Answer<()> {
 
 impl Services {
     fn mass_options(&self, caller: &Caller, message: &v1::MassRestoreRequest) -> Answer<MassOptions> {
-        if !self.handle.read(State::has_damage_tables) {
-            return Err(Refused::NotUpgraded("a mass restore"));
-        }
         let restore = message.restore.clone().unwrap_or_default();
         if [&restore.point, &restore.disk, &restore.host, &restore.provider]
             .iter()
             .any(|text| !text.is_empty())
         {
             return Err(Refused::invalid("restore", "names no point, disk, host or provider"));
+        }
+        if message.hosts.is_empty() {
+            return Err(Refused::invalid("hosts", "must name a worker"));
+        }
+        if !self.handle.read(State::has_damage_tables) {
+            return Err(Refused::NotUpgraded("a mass restore"));
         }
         let target = restore_target(&restore)?;
         let options = MassOptions {
@@ -140,7 +143,7 @@ impl Services {
             let none = || {
                 Refused::held(
                     "no mass restore is on record",
-                    "`tresor restore --all-of HOST` starts one",
+                    "`tresor restore --all-of HOST --machine OTHER` starts one",
                 )
             };
             newest.map(|(id, _)| *id).ok_or_else(none)
@@ -182,6 +185,7 @@ impl Services {
         if let Some(row) = row.await? {
             check_may_replace(caller, &row.options)?;
             let (hosts, moves) = Box::pin(self.plan_retry(id, &row, &message.hosts, &mut warnings)).await?;
+            let hosts = if moves.is_empty() { row.hosts } else { hosts };
             let change = MassChange::Retry(id, Tagged(hosts), moves);
             self.change(caller, Kind::MassRestore, &key, |_| Ok(Command::MassRestore(change)))
                 .await?;
