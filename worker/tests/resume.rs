@@ -10,6 +10,7 @@ use tresor_storage::backend::faulty::{CallKind, Fault, Faulty, Rule};
 use tresor_storage::manifest::Manifest;
 use tresor_storage::throttle::ThrottleChain;
 use tresor_storage::vault::{VaultReader, names};
+use tresor_testkit::wait::until_async;
 use tresor_worker::WorkerError;
 use tresor_worker::backup::Changes;
 use tresor_worker::restore::{self, DisksRequest, Existing, RestoreOutcome, Resumption};
@@ -127,12 +128,9 @@ impl Interrupted {
         };
         let mut restore = Box::pin(self.restore(name, hanging));
         let has_a_pack = || self.files().iter().any(|file| space_of(file) >= 24 * MIB as u64);
-        while !has_a_pack() {
-            let pause = tokio::time::sleep(std::time::Duration::from_millis(5));
-            tokio::select! {
-                ended = &mut restore => panic!("the restore has ended: {ended:?}"),
-                () = pause => {}
-            }
+        tokio::select! {
+            ended = &mut restore => panic!("the restore has ended: {ended:?}"),
+            () = until_async("a pack is written", has_a_pack) => {}
         }
         drop(restore);
         // Writes that were running still hold the file, and so does a QEMU that is being killed.
@@ -145,16 +143,17 @@ impl Interrupted {
                 .status
                 .success()
         };
-        loop {
-            if let [left] = &self.list().partial_files()[..]
-                && is_free(&left.path)
-            {
-                assert_eq!(left.target, self.bench.path("to").join(name));
-                assert_eq!(self.files(), std::slice::from_ref(&left.path));
-                return left.path.clone();
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-        }
+        let is_left = || {
+            self.list()
+                .partial_files()
+                .first()
+                .is_some_and(|left| is_free(&left.path))
+        };
+        until_async("the partial file has no writer", is_left).await;
+        let left = self.list().partial_files().remove(0);
+        assert_eq!(left.target, self.bench.path("to").join(name));
+        assert_eq!(self.files(), std::slice::from_ref(&left.path));
+        left.path
     }
 
     fn assert_restored(&self, name: &str) {

@@ -95,7 +95,7 @@ async fn a_disk_that_waits_for_the_store_keeps_no_other_waiting_and_all_appear_t
 }
 
 #[tokio::test]
-async fn a_restore_that_lost_its_lease_leaves_none_of_its_disks_and_the_next_attempt_makes_all() {
+async fn a_restore_that_lost_its_lease_leaves_only_partial_files_and_the_next_attempt_makes_all() {
     let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     let several = Several::new(&cluster).await;
     several.hold(&cluster);
@@ -103,7 +103,11 @@ async fn a_restore_that_lost_its_lease_leaves_none_of_its_disks_and_the_next_att
     until("the others are written", || several.waits_for_one(&cluster, job)).await;
     cluster.fake.go_away();
     clock_runs_until("the restore has stopped", || !cluster.gate.is_reached()).await;
-    until("nothing of it is left", || several.there().is_empty()).await;
+    let left = several.there();
+    assert!(
+        !left.is_empty() && left.iter().all(|name| name.ends_with(".new")),
+        "{left:?}"
+    );
 
     cluster.gate.open();
     cluster.fake.come_back();
