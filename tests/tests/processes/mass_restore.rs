@@ -148,10 +148,12 @@ fn long_a_thousand_items_come_back_in_order_while_the_leader_and_two_workers_are
     const ITEMS: usize = 1000;
     const LENGTH: usize = 32 << 10;
     let workers = ["w1", "w2", "w3", "w4", "w5", "w6", "w7", "w8"];
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_paced(3, Pace::Short);
     cluster.add_workers(&workers);
     back_up(&cluster, ITEMS, LENGTH);
     let to = format!("{}:{}", workers.join(","), cluster.text("back"));
+    // Without a limit, all items would be back before the first kill has had an effect.
+    cluster.verb(&["limit", "set", "store", "main", "--download", "600kB/s"]);
     cluster.verb(&["restore", "--all", "--to", &to, "--detach"]);
     let show_after = |cluster: &Cluster, done: u64| {
         until_for_good(format!("{done} items are done"), || {
