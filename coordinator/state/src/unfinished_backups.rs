@@ -18,6 +18,8 @@ use super::tagged::Tagged;
 pub const SPARED_MS: i64 = 14 * 24 * 3600 * 1000;
 /// An attempt that has stored less has not filled a pack, so it leaves nothing behind.
 const STORED_MIN: u64 = 30 << 20;
+/// A worker's count includes the pack that it still fills or uploads, which an interruption loses.
+const OPEN_PACK: u64 = 32 << 20;
 /// How often the log gets the progress of a running attempt, in milliseconds.
 const PROGRESS_EVERY_MS: i64 = 10 * 60 * 1000;
 /// The most attempts of one item whose packs are spared. The oldest gives way.
@@ -30,6 +32,13 @@ pub struct AttemptProgress {
     pub done: u64,
     pub total: u64,
     pub stored: u64,
+}
+
+impl AttemptProgress {
+    /// About what the store has of an interrupted attempt. The next pack list corrects a quota's use.
+    fn bytes_left_in_store(self) -> u64 {
+        self.stored.saturating_sub(OPEN_PACK)
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +57,7 @@ pub struct UnfinishedBackup {
 
 impl UnfinishedBackup {
     pub fn bytes_stored(&self) -> u64 {
-        self.stored_before.saturating_add(self.last.stored)
+        self.stored_before.saturating_add(self.last.bytes_left_in_store())
     }
 
     pub fn spared_until(&self) -> Time {
@@ -126,7 +135,7 @@ impl State {
             .filter_map(|item| self.unfinished_backups.get(&(vault, *item)));
         let row = rows.find(|row| row.sessions.last() == Some(&session));
         let counts = Counts {
-            bytes_stored: row.map_or(0, |row| row.last.stored),
+            bytes_stored: row.map_or(0, |row| row.last.bytes_left_in_store()),
             ..Counts::default()
         };
         self.add_stored(vault, counts);

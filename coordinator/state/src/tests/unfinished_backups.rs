@@ -9,6 +9,9 @@ use crate::tagged::Tagged;
 use crate::testing::{Acts as _, MAIN, Story};
 use crate::unfinished_backups::{AttemptProgress, SPARED_MS};
 
+/// What an attempt that has counted 1 GiB leaves in the store.
+const LEFT: u64 = 992 << 20;
+
 fn story() -> (Story, ItemId) {
     let mut story = Story::new();
     for to in story.state.marks().form + 1..=DAMAGE_FORM {
@@ -69,7 +72,7 @@ fn packs_stay_for_two_weeks_after_the_last_attempt_that_stored_data() {
     assert_eq!(spared(&mut story, SweepKind::Daily, false), [first, second].into());
     assert_eq!(
         story.state.unfinished_backups().next().unwrap().2.bytes_stored(),
-        2 << 30
+        2 * LEFT
     );
     assert!(!story.state.has_packs_to_give_up(MAIN, story.now));
     story.advance(1);
@@ -83,7 +86,7 @@ fn the_next_point_a_quota_a_full_store_and_a_request_end_that() {
         |story, item| _ = story.backs_up(item),
         |story, _| {
             // The unfinished backup alone fills the quota.
-            story.does(Command::Access(crate::access::AccessChange::Quota(MAIN, Some(1 << 30))));
+            story.does(Command::Access(crate::access::AccessChange::Quota(MAIN, Some(LEFT))));
             assert!(story.state.has_packs_to_give_up(MAIN, story.now));
         },
         |story, _| assert!(spared(story, SweepKind::Daily, true).is_empty()),

@@ -87,7 +87,7 @@ fn long_a_dead_hosts_items_come_back_elsewhere_by_clicks() {
     browser.fill("Each item gets a subdirectory", &cluster.text("all"));
     browser.reads("Nothing. The names are unused, and there is enough space.");
     browser.click("Restore 2 items");
-    browser.reads("Jobs");
+    browser.reads("2 of 2 items restored");
     for (item, bytes) in items {
         let folder = cluster.path("all").join(item);
         until(format!("{item} is back"), || {
@@ -125,6 +125,7 @@ fn every_page_can_be_used(browser: &mut Browser, console: &Console) {
         "/items/policy?all=1",
         &job,
         "/jobs",
+        "/mass-restore",
         "/plan?name=shop",
         "/plans",
         "/policies",
