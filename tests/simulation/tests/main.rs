@@ -16,7 +16,7 @@ mod real_system {
     const KNOWN_LOSSES: [(&str, &str, &str); 6] = [
         (
             "RedirectTarget",
-            "1289156 --steps 0,1,2,7,8,9,10,11,12",
+            "1289156 --steps 0,1,7,8,9,10,11,12,13",
             "KeptPointRestores",
         ),
         ("Account", "29560 --steps 2,3,15,16,19", "KeptPointIsListed"),

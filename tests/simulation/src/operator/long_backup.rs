@@ -62,7 +62,7 @@ impl Operator<'_> {
     fn protect_large_item(&mut self, disk: &[u8]) {
         let path = self.folder.join("large.raw");
         std::fs::write(&path, disk).unwrap();
-        trace::command(&format!("item protect {ITEM} large.raw --vault {MAIN} --no-policy"));
+        trace::command(&format!("item protect {ITEM} large.raw --vault {MAIN}"));
         let spec = Some(v1::ItemSpec {
             name: ITEM.into(),
             vault: MAIN.into(),
