@@ -21,7 +21,7 @@ const FOR_USERS: [&str; 2] = ["Admin", "Files"];
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=proto");
     let files = [
-        "admin", "agent", "files", "join", "lab", "objects", "parts", "peer", "slots",
+        "admin", "agent", "files", "gateway", "join", "lab", "objects", "parts", "peer", "slots",
     ]
     .map(|name| format!("proto/tresor/v1/{name}.proto"));
     let set = protox::compile(&files, ["proto"])?;
@@ -50,6 +50,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         "ApplyRecoveryPlanResponse",
         "MassRestore",
         "MassRestoreItem",
+        "Trust",
+        "OwnerChange",
+        "ChangedAccess",
     ];
     // The entries of a configuration file are these messages.
     let filed = [
@@ -62,6 +65,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         "MachineSpec",
         "Rule",
         "LimitRule",
+        // An export process gets these.
+        "StoreConnection",
+        "SecretConnection",
     ];
     // Released messages have `Eq` and `Hash`, and prost omits both once a message has repeated messages. A path includes its oneofs.
     let hashed = [
@@ -70,6 +76,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "RecoveryRunMachine",
         "SiteMachineReport",
         "SiteStartPlan",
+        "LimitedWorkers",
     ];
     let in_file = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default, deny_unknown_fields)]";
     let printed = printed.map(|name| (name, "#[derive(serde::Serialize)]"));
@@ -85,6 +92,8 @@ fn main() -> Result<(), Box<dyn Error>> {
             ".tresor.v1.DevicePlan",
             "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]",
         )
+        // `src/connections.rs` leaves the secrets out.
+        .skip_debug([".tresor.v1.SecretConnection", ".tresor.v1.SetConnectionRequest"])
         .codec_path("crate::input_limits::protobuf::LimitedCodec")
         .btree_map(".")
         .bytes(".")

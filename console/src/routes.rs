@@ -60,6 +60,7 @@ pub(crate) const ROUTES: &[Route] = &[
     route!(GET "/item" GetItem item::show),
     route!(GET "/item/edit" UpdateItem item_edit::show),
     route!(POST "/item/edit" UpdateItem item_edit::change),
+    route!(GET "/item/move" PlanItemMove item_edit::review_move),
     route!(POST "/item/move" StartItemMove item_edit::move_to_vault),
     route!(POST "/item/protect" ProtectItem item::protect),
     route!(POST "/item/unprotect" UnprotectItem item::unprotect),

@@ -22,6 +22,8 @@
 #![doc = "```"]
 
 pub mod attempt_log;
+#[doc(hidden)]
+pub mod connections;
 mod counts;
 pub mod damage;
 pub mod drill;
@@ -30,8 +32,11 @@ pub mod encoded;
 mod failed;
 pub mod files_ticket;
 #[doc(hidden)]
+pub mod gateway;
+#[doc(hidden)]
 pub mod input_limits;
 pub mod metrics;
+mod owner_change;
 pub mod points;
 #[doc(hidden)]
 pub mod protocol_level;

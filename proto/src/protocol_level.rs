@@ -8,5 +8,7 @@ pub const INTEGRITY: u32 = 1;
 pub const REHEARSALS: u32 = INTEGRITY;
 /// The worker's garbage collection finds every copy of a forgotten chunk. The same version brought [`INTEGRITY`].
 pub const DUPLICATES: u32 = INTEGRITY;
+/// The worker can be a gateway or a source worker, and refuses the index calls of limited workers. The same version brought [`INTEGRITY`].
+pub const GATEWAYS: u32 = INTEGRITY;
 /// The level of this version.
 pub const CURRENT: u32 = INTEGRITY;

@@ -28,6 +28,8 @@
 #![doc = include_str!("example.rs")]
 #![doc = "```"]
 
+#[doc(hidden)]
+pub mod admission;
 pub mod backend;
 #[doc(hidden)]
 pub mod batches;

@@ -5,6 +5,7 @@ mod backup_copies;
 mod bootstrap;
 mod cluster;
 mod config;
+mod connection;
 mod console;
 mod coordinator;
 mod host;
@@ -163,6 +164,7 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Answer, CliError> {
         Verb::Worker(verb) => Box::pin(worker::run(app, verb)).await,
         Verb::Provider(verb) => Box::pin(provider::run(app, verb)).await,
         Verb::Limit(verb) => Box::pin(limit::run(app, verb)).await,
+        Verb::Connection(verb) => Box::pin(connection::run(app, verb)).await,
         Verb::Notify(verb) => Box::pin(notify::run(app, verb)).await,
         Verb::Node(NodeVerb::Start(args)) => Box::pin(process::node::run(app, args)).await,
         Verb::Node(NodeVerb::TakeOver) => Box::pin(process::node::take_over(app)).await,

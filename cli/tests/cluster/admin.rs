@@ -9,7 +9,7 @@ use tokio::net::TcpSocket;
 use tokio::runtime::Runtime;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
-use tresor_proto::tls::{Acceptor, Connection, Identity, NothingRevoked, SharedIdentity, http2, local};
+use tresor_proto::tls::{Acceptor, Identity, NothingRevoked, SharedIdentity, http2, local};
 use tresor_proto::v1::admin_server::{Admin, AdminServer};
 use tresor_proto::v1::{self, *};
 
@@ -249,6 +249,11 @@ played! {
     list_providers(ListProvidersRequest) -> ListProvidersResponse;
     get_worker(GetWorkerRequest) -> Worker;
     drain_worker(DrainWorkerRequest) -> Worker;
+    set_worker_trust(SetWorkerTrustRequest) -> Worker;
+    set_connection(SetConnectionRequest) -> Connection;
+    list_connections(ListConnectionsRequest) -> ListConnectionsResponse;
+    remove_connection(RemoveConnectionRequest) -> Empty;
+    plan_item_move(StartItemMoveRequest) -> OwnerChange;
     remove_worker(RemoveWorkerRequest) -> Empty;
     list_coordinators(ListCoordinatorsRequest) -> ListCoordinatorsResponse;
     remove_coordinator(RemoveCoordinatorRequest) -> Empty;
@@ -300,7 +305,7 @@ impl Coordinator {
 
     fn serve<I>(target: String, listen: impl FnOnce() -> I) -> Self
     where
-        I: futures::Stream<Item = std::io::Result<Connection>> + Send + 'static,
+        I: futures::Stream<Item = std::io::Result<tresor_proto::tls::Connection>> + Send + 'static,
     {
         let runtime = Runtime::new().unwrap();
         let script = Arc::new(Script::default());

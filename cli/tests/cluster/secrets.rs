@@ -18,6 +18,7 @@ fn a_new_token_is_on_standard_output_once_and_nowhere_else() {
         id: "ab".repeat(16),
         token: String::from(SECRET),
         expires: String::from("2026-03-15T12:00:00Z"),
+        trust: None,
     };
     here.on::<CreateJoinTokenRequest, _>(token.clone());
     here.on::<CreateApiTokenRequest, _>(token);

@@ -113,6 +113,7 @@ pub(super) fn worker(row: v1::Worker) -> Worker {
         .chain(off)
         .chain(maintenance)
         .chain(ephemeral)
+        .chain(row.trust.as_ref().and_then(v1::Trust::limits))
         .collect::<Vec<_>>()
         .join("; ");
     Worker {

@@ -42,13 +42,54 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     page(&read(&ask).await?)
 }
 
+/// The move that a form asks for. Unchanged fields are left out, so that an older coordinator gets none of them.
+fn move_request(ask: &RequestContext, item: &Page) -> Result<v1::StartItemMoveRequest, PageError> {
+    let changed = |field: &str, present: &str| ask.fields.all(field).next().is_some() && ask.text(field) != present;
+    let labels = changed("labels", &item.labels).then(|| ask.labels()).transpose()?;
+    Ok(v1::StartItemMoveRequest {
+        name: ask.text("item"),
+        to_vault: ask.text("to"),
+        policy: changed("policy", &item.spec.policy).then(|| ask.text("policy")),
+        labels: labels.map(|labels| v1::ItemLabels { labels }),
+        ..Default::default()
+    })
+}
+
+#[derive(Template)]
+#[template(path = "item_move.html")]
+struct MovePage {
+    frame: Frame,
+    name: String,
+    from: String,
+    to: String,
+    /// The form's fields, which the confirmation sends again.
+    fields: Vec<(&'static str, String)>,
+    change: v1::OwnerChange,
+}
+
+/// Shows who gains or keeps access, and which protections end.
+pub(crate) async fn review_move(ask: RequestContext) -> Result<Reply, PageError> {
+    let item = read(&ask).await?;
+    let change = ask.api.plan_item_move(move_request(&ask, &item)?).await?;
+    let given = ["item", "to", "policy", "labels"].into_iter();
+    let given = given.filter(|field| ask.fields.all(field).next().is_some());
+    page(&MovePage {
+        frame: ask
+            .frame
+            .clone()
+            .titled(format!("Move {}", item.spec.name), Section::Items),
+        name: item.spec.name,
+        from: item.spec.vault,
+        to: ask.text("to"),
+        fields: given.map(|field| (field, ask.text(field))).collect(),
+        change,
+    })
+}
+
 pub(crate) async fn move_to_vault(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::StartItemMoveRequest {
-        skip_read: false,
         idempotency_key: ask.key()?,
-        name: ask.text("item"),
-        vault: String::new(),
-        to_vault: ask.text("to"),
+        ..move_request(&ask, &read(&ask).await?)?
     };
     Ok(Reply::Go(job_url(&ask.api.start_item_move(request).await?)))
 }

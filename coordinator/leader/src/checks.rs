@@ -16,7 +16,7 @@ use tresor_vocabulary::ids::{PointId, VaultId, WorkerId};
 use tresor_vocabulary::level::Level;
 use tresor_vocabulary::values::{ClaimState, WorkerFaultKind};
 
-use super::placement::reaches_store;
+use super::placement::opens_store;
 use super::presence::Presence;
 
 const HOUR: i64 = 3600 * 1000;
@@ -189,7 +189,7 @@ pub fn claim_checks(state: &State, presence: &mut Presence, worker: WorkerId, no
         let stores = state.stores_of(*id);
         let is_alone = stores.len() < 2;
         for (number, url) in stores {
-            if !has_claim(state, *id, number) || !reaches_store(reader, url) {
+            if !has_claim(state, *id, number) || !opens_store(state, reader, *id, url) {
                 continue;
             }
             let key = (*id, number);
@@ -249,7 +249,7 @@ pub fn all_claim_checks(state: &State, worker: WorkerId) -> Vec<v1::ClaimCheck> 
             _ => continue,
         };
         for (number, url) in state.stores_of(*id) {
-            if has_claim(state, *id, number) && reaches_store(reader, url) {
+            if has_claim(state, *id, number) && opens_store(state, reader, *id, url) {
                 checks.push(v1::ClaimCheck {
                     vault: id.0.to_vec().into(),
                     url: url.to_owned(),
@@ -264,7 +264,8 @@ pub fn all_claim_checks(state: &State, worker: WorkerId) -> Vec<v1::ClaimCheck> 
 }
 
 /// A new store lacks the cluster's claim until a worker has written it.
-fn has_claim(state: &State, vault: VaultId, store: u16) -> bool {
+#[doc(hidden)]
+pub fn has_claim(state: &State, vault: VaultId, store: u16) -> bool {
     let row = state.stores().get(&vault).and_then(|row| row.stores.get(&store));
     row.is_none_or(|store| store.heard.is_some())
 }

@@ -15,7 +15,7 @@ pub fn may_exit(state: &State, presence: &Presence, worker: WorkerId, now_ms: u6
     let has_slots = state.slots().values().any(|slot| slot.worker == worker);
     let mut takers = state.workers().iter().filter(|(id, row)| {
         let serves = !row.removed && !row.drained && !row.facts.serves.is_empty();
-        serves && presence.is_present(state, **id, now_ms)
+        serves && !state.trust(**id).is_limited() && presence.is_present(state, **id, now_ms)
     });
     !has_slots || !takers.any(|(id, _)| *id != worker)
 }

@@ -176,7 +176,11 @@ fn best<'h, 's>(state: &State, hosts: &'h mut [Host<'s>], id: ItemId, item: &Ite
     let start = usize::from_le_bytes(*hash.as_bytes().first_chunk()?).checked_rem(hosts.len())?;
     let (before, after) = hosts.split_at_mut(start);
     let able = after.iter_mut().chain(before).filter(|host| {
-        unreached_store(state, host.row, item.spec.vault).is_none() && lacks_label(host.row, &item.spec).is_none()
+        // ◆ A drill gives its host all data of the point.
+        let may_read = !state.is_source(host.id) || state.confirmed_host(id) == Some(&host.row.name);
+        may_read
+            && unreached_store(state, host.row, item.spec.vault).is_none()
+            && lacks_label(host.row, &item.spec).is_none()
     });
     able.min_by_key(|host| (host.memory < memory, Some(&host.row.name) == suspect, host.is_busy))
 }

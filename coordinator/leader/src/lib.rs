@@ -51,6 +51,8 @@ pub mod copies;
 pub mod departures;
 pub mod detached;
 pub mod drills;
+#[doc(hidden)]
+pub mod gateways;
 pub mod group_barrier;
 pub mod health;
 pub mod hosts;

@@ -132,9 +132,12 @@ pub fn is_host_of(subject: &LimitSubject, worker: &Worker) -> bool {
 /// Running jobs whose transfers fall under a limit, per worker. A host limit covers only jobs that read or write the host's disks.
 pub fn running(state: &State, subject: &LimitSubject) -> BTreeMap<WorkerId, u64> {
     let touches_disks = |work: &Work| work.is_backup() || work.restore().is_some();
-    running_of(state, subject, |work| {
+    let mut running = running_of(state, subject, |work| {
         !matches!(subject, LimitSubject::Host(_)) || touches_disks(work)
-    })
+    });
+    // Gateways apply a store's limits for source workers, and report that demand themselves.
+    running.retain(|worker, _| !matches!(subject, LimitSubject::Store(_)) || !state.is_source(*worker));
+    running
 }
 
 /// Running jobs that count towards a concurrency limit; for a host, those of all its workers. Detached jobs may take weeks and are exempt.

@@ -147,7 +147,8 @@ fn worker_of(state: &State, presence: &Presence, item: ItemId) -> Option<WorkerI
         VmLocator::Qmp(_) => {
             let host = &state.items().get(&item)?.spec.host;
             let mut workers = state.workers().iter().filter(|(_, row)| !row.removed && row.facts.jobs);
-            let on_host = workers.find(|(_, row)| row.name == *host || row.facts.host == *host);
+            let on_host =
+                workers.find(|(id, row)| row.name == *host || row.facts.host == *host && !state.is_source(**id));
             on_host.map(|(worker, _)| *worker)
         }
     }
@@ -294,9 +295,29 @@ fn retention_view(state: &State, id: PointId, point: &Point, has_plan: bool) -> 
     })
 }
 
-/// Applies a retention. ◆ Under the two-person rule, seven junk backups must not empty `last 7`.
-/// So a manual backup never displaces a scheduled point, and it displaces manual ones only after the rule's delay.
+/// Applies a retention to the points of one item.
+///
+/// ◆ The points of an unconfirmed host displace only each other. While such a host has the VM, no other point expires.
 pub fn verdicts(
+    state: &State,
+    points: &[PointView<PointId>],
+    retention: Option<&Retention>,
+    zone: &jiff::tz::TimeZone,
+    now: Time,
+) -> Vec<Verdict<PointId>> {
+    let item = points.first().and_then(|point| state.points().get(&point.id));
+    let keeps_confirmed = item.is_some_and(|point| state.keeps_confirmed_points(point.item));
+    let (unconfirmed, confirmed): (Vec<_>, Vec<_>) = points.iter().partition(|point| state.is_unconfirmed(point.id));
+    let mut all = verdicts_with_manual(state, &confirmed, retention.filter(|_| !keeps_confirmed), zone, now);
+    if !unconfirmed.is_empty() {
+        all.extend(verdicts_with_manual(state, &unconfirmed, retention, zone, now));
+    }
+    all
+}
+
+/// ◆ Under the two-person rule, seven junk backups must not empty `last 7`.
+/// So a manual backup never displaces a scheduled point, and it displaces manual ones only after the rule's delay.
+fn verdicts_with_manual(
     state: &State,
     points: &[PointView<PointId>],
     retention: Option<&Retention>,

@@ -9,6 +9,7 @@
 pub mod batches;
 pub(crate) mod elsewhere;
 mod helpers;
+mod reach;
 
 use std::cmp::Reverse;
 
@@ -19,19 +20,21 @@ use tresor_coordinator_state::command::{ItemSpec, StoreRequirement, StoreTask, U
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::queue::{JobClass, JobLocation};
 use tresor_coordinator_state::rows::{Job, JobState, VaultState, Worker};
-use tresor_coordinator_state::stores::Stores;
+use tresor_coordinator_state::trust::Distrust;
 use tresor_coordinator_state::work::StoreJob;
 use tresor_coordinator_state::{DETACHED_MAX, State};
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PolicyId, VaultId, WorkerId};
 
+use super::gateways::has_gateway;
 use super::limits::{covers_stores, full};
 use super::plans::Plans;
 use super::presence::Presence;
-use super::relays::are_relayed;
 use super::sources::{SourceProblem, VmCopies, awaits_fence};
 use elsewhere::{should_go_elsewhere, yields_to_healthy};
+use reach::{distance, unreached_for};
 
 pub use helpers::{can_help, helpers};
+pub use reach::{opens_store, reaches_store, unreached_store};
 
 #[doc(hidden)]
 pub use crate::released::placement::*;
@@ -84,6 +87,12 @@ pub enum Unfit {
     Ephemeral,
     #[error("runs maintenance, and its --memory or its version allows no other job beside that")]
     Maintenance,
+    #[doc(hidden)]
+    #[error("{0}")]
+    Distrusted(Distrust),
+    #[doc(hidden)]
+    #[error("is a source worker, and no gateway to the vault's stores is online")]
+    NoGateway,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -195,75 +204,6 @@ pub fn kept_waiting_since(state: &State, plans: &Plans, job: &Job, now: Time) ->
     }
 }
 
-/// Why a worker cannot work in a vault. None if it reaches one of the vault's stores.
-pub fn unreached_store(state: &State, worker: &Worker, vault: VaultId) -> Option<Unfit> {
-    unreached_all(worker, state.urls_of(vault))
-}
-
-/// Names the first of `urls` if the worker reaches none of them.
-fn unreached_all<'u>(worker: &Worker, urls: impl IntoIterator<Item = &'u str>) -> Option<Unfit> {
-    let mut first = None;
-    for url in urls {
-        if reaches_store(worker, url) {
-            return None;
-        }
-        first = first.or(Some(url));
-    }
-    first.map(|url| Unfit::Store(url.to_owned()))
-}
-
-/// Why a worker does not reach the stores that a job needs. A backup needs a writable store, and a copy needs its target and a source.
-fn unreached_for(state: &State, worker: &Worker, job: &Job) -> Option<Unfit> {
-    let vault = job.spec.vault;
-    let Some(row) = state.stores().get(&vault) else {
-        return unreached_store(state, worker, vault);
-    };
-    let url = |number: &u16| row.stores.get(number).map(|store| store.url.as_str());
-    match job.spec.work.reach() {
-        StoreRequirement::One(store, _) => unreached_all(worker, url(&store)).or_else(|| {
-            let beyond = unreached_all(worker, sources(row, job));
-            beyond.filter(|_| !are_relayed(state, sources(row, job)))
-        }),
-        StoreRequirement::Versions(store) => unreached_all(worker, url(&store)),
-        StoreRequirement::Any => unreached_store(state, worker, vault),
-        StoreRequirement::Written => unreached_all(worker, row.writing().iter().filter_map(url)),
-        StoreRequirement::Main => unreached_all(worker, url(&row.main)),
-    }
-}
-
-/// The source stores of a copy job. Empty for other jobs.
-fn sources<'s>(row: &'s Stores, job: &Job) -> impl Iterator<Item = &'s str> {
-    let to = match job.spec.work {
-        Work::Store(StoreJob {
-            store,
-            task: StoreTask::Copy,
-        }) => Some(store),
-        _ => None,
-    };
-    let others = row
-        .stores
-        .iter()
-        .filter(move |(number, _)| to.is_some_and(|to| to != **number));
-    others.map(|(_, store)| store.url.as_str())
-}
-
-/// Ranks a worker for a store job; lower is better. Reaching both sides of a copy avoids a relay, and the store's region cuts latency.
-fn distance(state: &State, worker: &Worker, job: &Job) -> (bool, bool) {
-    let (row, Work::Store(StoreJob { store, .. })) = (state.stores().get(&job.spec.vault), &job.spec.work) else {
-        return (false, false);
-    };
-    let needs_relay = row.is_some_and(|row| unreached_all(worker, sources(row, job)).is_some());
-    let region = row.and_then(|row| row.stores.get(store)).map(|store| &store.region);
-    let is_elsewhere = region.is_some_and(|region| !region.is_empty() && *region != worker.facts.region);
-    (needs_relay, is_elsewhere)
-}
-
-/// Whether a worker says that it reaches a store.
-pub fn reaches_store(worker: &Worker, url: &str) -> bool {
-    let stores = &worker.facts.stores;
-    stores.is_empty() || stores.iter().any(|prefix| url.starts_with(prefix))
-}
-
 fn unfit_for_disks(worker: &Worker, item: &ItemSpec) -> Option<Unfit> {
     let wanted = item.host.as_str();
     let here = wanted.is_empty() || wanted == worker.name || wanted == worker.facts.host;
@@ -313,11 +253,17 @@ fn unfit_for_item(state: &State, presence: &Presence, id: WorkerId, worker: &Wor
 
 /// Why a worker cannot back up an item, regardless of load. None if it reaches the disks and the vault's store.
 pub fn unreached(state: &State, worker: &Worker, item: &ItemSpec) -> Option<Unfit> {
-    unreached_store(state, worker, item.vault).or_else(|| unfit_for_disks(worker, item))
+    let is_foreign = item.host != worker.name && state.trust_of(worker).is_source;
+    unreached_store(state, worker, item.vault)
+        .or_else(|| unfit_for_disks(worker, item))
+        .or_else(|| is_foreign.then_some(Unfit::Distrusted(Distrust::Item)))
 }
 
 /// Why a worker is not eligible for a job, regardless of load. None if it is.
 fn unfit_for_work(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, job: &Job) -> Option<Unfit> {
+    if let Some(why) = state.distrust(id, &job.spec) {
+        return Some(Unfit::Distrusted(why));
+    }
     if let Some(batch) = job.spec.work.batch() {
         return batches::unfit_for_batch(state, presence, id, worker, batch.of);
     }
@@ -389,6 +335,12 @@ fn is_held_by_maintenance(state: &State, presence: &Presence, id: WorkerId) -> b
     presence.without_permit.contains(&id) && state.running_on(id).maintenance > 0
 }
 
+/// Whether a source worker's job has to wait for a gateway. ◆ The tasks of a recovery plan never do, because fencing needs no store.
+fn lacks_gateway(state: &State, presence: &Presence, id: WorkerId, job: &Job, now_ms: u64) -> bool {
+    let needs = (job.spec.vault, job.spec.work.reach());
+    state.is_source(id) && job.spec.work.site().is_none() && !has_gateway(state, presence, needs, now_ms)
+}
+
 /// As [`unfit_now`], for one job. Maintenance also waits for other maintenance.
 fn unfit_now_for(
     state: &State,
@@ -412,6 +364,7 @@ pub fn provider_worker(
     let able = state.workers().iter().filter(|(id, row)| {
         !row.removed
             && presence.has_provider(**id, provider)
+            && state.trust(**id).opens(vault)
             && unreached_store(state, row, vault).is_none()
             && (presence.is_of_home()
                 || unfit_now(state, presence, **id, row, now_ms).is_none_or(|unfit| unfit == Unfit::Busy))
@@ -481,7 +434,10 @@ pub fn choose_apart(state: &State, presence: &Presence, id: WorkerId, now: Time,
         let job = state.jobs().get(job);
         // In standalone mode, the requesting command runs such a job itself. The job only pins the point.
         let job = job.filter(|job| !presence.is_of_home() || !job.spec.work.is_done_by_command());
-        job.is_some_and(|job| unfit_for_work(state, presence, id, worker, job).is_none())
+        job.is_some_and(|job| {
+            unfit_for_work(state, presence, id, worker, job).is_none()
+                && !lacks_gateway(state, presence, id, job, now_ms)
+        })
     };
     for (kind, line) in state.waiting_at(&JobLocation::Worker(worker.name.clone())) {
         if !kind.is_detached || is_full && !state.sites().contains(&kind.vault) || presence.lacks_key(state, kind.vault)
@@ -575,6 +531,7 @@ pub fn choose(
                 // These checks give the same result for all jobs of a kind, so only the first is checked.
                 if is_first
                     && (unfit_for_work(state, presence, id, worker, job).is_some()
+                        || lacks_gateway(state, presence, id, job, now_ms)
                         || !window_is_open(state, plans, job, now)
                         || limited(state, plans, id, job, now).is_some()
                         || yields_to_healthy(state, presence, id, job, now_ms))
@@ -658,6 +615,9 @@ pub fn explain(
     let mut workers = Vec::new();
     for (worker_id, worker) in state.workers().iter().filter(|(_, worker)| !worker.removed) {
         let unfit = unfit_for_work(state, presence, *worker_id, worker, job).or_else(|| {
+            if lacks_gateway(state, presence, *worker_id, job, now_ms) {
+                return Some(Unfit::NoGateway);
+            }
             if job.spec.work.is_detached() || state.skips_permit(&job.spec) {
                 return unfit_apart(state, presence, *worker_id, worker, now_ms);
             }

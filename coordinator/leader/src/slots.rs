@@ -240,7 +240,7 @@ impl SlotBalancer {
     fn server(&self, state: &State, presence: &Presence, id: WorkerId, now_ms: u64) -> Option<Server> {
         let row = state.workers().get(&id)?;
         let is_old = presence.is_outdated(state, id);
-        if row.removed || row.facts.serves.is_empty() || row.life.is_none() || is_old {
+        if row.removed || row.facts.serves.is_empty() || row.life.is_none() || is_old || state.trust(id).is_limited() {
             return None;
         }
         let since = self.since.unwrap_or(now_ms);

@@ -10,6 +10,7 @@
 //!
 //! Reports are up to half a minute old. So each backup looks at its copy again, and asks the leader before it reads.
 
+mod migrations;
 mod tracking;
 
 use tresor_coordinator_state::locations::{Evidence, LocationChange, OtherCopy, StorageId, VmLocation};
@@ -20,6 +21,8 @@ use super::inventory::PowerState;
 use super::placement::machine_of;
 use super::presence::Presence;
 
+#[doc(hidden)]
+pub use migrations::confirmed_migrations;
 pub use tresor_proto::v1::vm_copy::Activity;
 
 /// What a worker reports about its host's copy of a VM.
@@ -124,7 +127,9 @@ impl<'s> VmCopies<'s> {
             return;
         };
         let name = row.name.as_str();
-        if awaits_fence(self.state, self.item, name) {
+        let item = self.state.items().get(&self.item);
+        let is_foreign = item.is_some_and(|item| !self.state.trust(worker).covers(item.spec.vault));
+        if is_foreign || awaits_fence(self.state, self.item, name) {
             return;
         }
         // A home has one worker, whose name may change with that of its host.

@@ -24,7 +24,7 @@ use tresor_vocabulary::ids::{SessionId, VaultId};
 use super::capabilities::{self, Capabilities};
 use super::copies::is_unanswered;
 use super::pass::DUE_MAX;
-use super::placement::reaches_store;
+use super::placement::opens_store;
 use super::presence::Presence;
 
 const HOUR: i64 = 3600 * 1000;
@@ -295,7 +295,10 @@ pub fn spec(
     let url = state.vaults().get(&vault).map_or("", |row| row.spec.url.as_str());
     let workers = state.workers().iter().filter(|(id, row)| {
         let works = row.facts.jobs && !row.removed && !row.drained && presence.is_skilled(state, **id);
-        works && row.facts.allows_maintenance() && reaches_store(row, url) && presence.is_present(state, **id, now_ms)
+        works
+            && row.facts.allows_maintenance()
+            && opens_store(state, row, vault, url)
+            && presence.is_present(state, **id, now_ms)
     });
 
     let nothing = Sweep::default();

@@ -14,6 +14,8 @@ mod audience;
 pub mod decide;
 pub mod mail;
 pub(crate) mod outages;
+#[doc(hidden)]
+pub mod permission;
 pub mod secret;
 pub mod send;
 pub mod task;

@@ -21,6 +21,7 @@ use tresor_vocabulary::ids::hex;
 
 use super::decide::{Digests, due};
 use super::outages::Outages;
+use super::permission::check_channel;
 use super::secret::Secret;
 use super::send::{self, DeliveryError, OutgoingMessage};
 use super::text::{self, MessageHeader};
@@ -298,7 +299,18 @@ async fn attempt(means: DeliveryContext, due: DueDelivery) -> Attempt {
         head,
         refused,
     } = due;
-    let sent = match Secret::unwrap(&channel.spec.secret, &means.key) {
+    let secret =
+        Secret::unwrap(&channel.spec.secret, &means.key).map_err(|error| DeliveryError::unclear(error.to_string()));
+    let permitted = secret.and_then(|secret| {
+        let checked = means
+            .handle
+            .read(|state| check_channel(state, &channel.spec, &secret, means.clock.now(state)));
+        checked.map(|()| secret).map_err(|error| DeliveryError {
+            why: error.to_string(),
+            is_refusal: true,
+        })
+    });
+    let sent = match permitted {
         Ok(secret) => {
             let letter = OutgoingMessage {
                 id: text::id(&head, number),
@@ -308,7 +320,7 @@ async fn attempt(means: DeliveryContext, due: DueDelivery) -> Attempt {
             };
             send::send(&channel.spec, &secret, &letter).await.map(drop)
         }
-        Err(error) => Err(DeliveryError::unclear(error.to_string())),
+        Err(error) => Err(error),
     };
     let now = means.handle.read(|state| means.clock.now(state));
     Attempt {

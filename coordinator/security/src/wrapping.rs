@@ -70,6 +70,8 @@ pub enum Purpose {
     Channel,
     /// The client secret of single sign-on.
     SignIn,
+    /// The credentials of a connection to stores.
+    Connection,
 }
 
 impl fmt::Display for Purpose {
@@ -79,6 +81,7 @@ impl fmt::Display for Purpose {
             Self::VaultKey(vault) => write!(f, "vault-key:{vault}"),
             Self::Channel => f.write_str("channel"),
             Self::SignIn => f.write_str("sign-in"),
+            Self::Connection => f.write_str("connection"),
         }
     }
 }

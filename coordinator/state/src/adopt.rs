@@ -99,6 +99,7 @@ impl State {
                 harmed: false,
             };
             self.enter_point(found.point, row);
+            self.mark_adopted_point(found.point, found.item, found.time);
             adopted += 1;
         }
         if adopted > 0 {

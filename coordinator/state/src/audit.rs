@@ -439,6 +439,16 @@ pub(super) fn describe(state: &State, command: &Command) -> (AuditAction, String
             )
         }
         Command::MassRestore(change) => state.describe_mass_change(change),
+        Command::SetConnection { url, connection: None } => (AuditAction::RemoveConnection, url.clone()),
+        Command::SetConnection {
+            url,
+            connection: Some(connection),
+        } => (AuditAction::SetConnection, state.describe_connection(url, connection)),
+        Command::SetTrust { worker, trust } => {
+            let (before, after) = (state.describe_trust(state.trust(*worker)), state.describe_trust(trust));
+            let name = worker_name(state, *worker);
+            (AuditAction::SetTrust, format!("{name} from [{before}] to [{after}]"))
+        }
         Command::AcceptRisk { vault, risk } => risk.audit_entry(state, *vault),
         Command::Divide { job, .. } => (AuditAction::DivideJob, format!("job {job}")),
         Command::NoteCopied { job, .. } => (AuditAction::NoteCopied, format!("job {job}")),

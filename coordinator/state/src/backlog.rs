@@ -168,7 +168,22 @@ impl State {
     ///
     /// ◆ All items use the same store. They commit together, and their new points are complete only in a store that has all parents.
     pub(super) fn parents_of(&self, vault: VaultId, items: &[ItemId]) -> Vec<PointId> {
-        let newest = || items.iter().filter_map(|item| self.newest_point(*item));
+        self.parents_among(vault, items, |_| true)
+    }
+
+    /// As [`Self::parents_of`], for a worker that may inherit only from some points.
+    pub(super) fn parents_among(
+        &self,
+        vault: VaultId,
+        items: &[ItemId],
+        is_allowed: impl Fn(PointId) -> bool,
+    ) -> Vec<PointId> {
+        let is_visible = |point: &PointId| self.is_current(*point) && is_allowed(*point);
+        let newest_of = |item: ItemId| match self.newest_point(item)? {
+            newest if is_allowed(newest) => Some(newest),
+            _ => self.points_of(item).find(is_visible),
+        };
+        let newest = || items.iter().filter_map(|item| newest_of(*item));
         let Some(row) = self.stores.get(&vault) else {
             return newest().collect();
         };
@@ -179,10 +194,9 @@ impl State {
             return Vec::new();
         };
         let is_whole = |point: &PointId| self.is_whole_in(vault, number, *point);
-        let is_visible = |point: &PointId| self.is_current(*point);
         let parents = items.iter().filter_map(|item| {
             let older = || self.points_of(*item).find(|point| is_visible(point) && is_whole(point));
-            self.newest_point(*item).filter(is_whole).or_else(older)
+            newest_of(*item).filter(is_whole).or_else(older)
         });
         parents.collect()
     }

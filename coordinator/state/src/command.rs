@@ -531,6 +531,17 @@ pub enum Command {
     },
     #[doc(hidden)]
     MassRestore(super::mass_restores::MassChange),
+    #[doc(hidden)]
+    SetTrust {
+        worker: WorkerId,
+        trust: super::tagged::Tagged<super::trust::Trust>,
+    },
+    /// `None` removes the connection.
+    #[doc(hidden)]
+    SetConnection {
+        url: String,
+        connection: Option<super::tagged::Tagged<super::connections::Connection>>,
+    },
 }
 
 impl Command {
@@ -586,9 +597,13 @@ impl Command {
                 | Observation::Unaccounted(..)
                 | Observation::StartPlans(..)
                 | Observation::Traffic(..)
-                | Observation::Progress(..),
+                | Observation::Progress(..)
+                | Observation::Migrated(..),
             )
-            | Self::Extended(_, Extension::FoundBy(_) | Extension::Disks(_))
+            | Self::Extended(
+                _,
+                Extension::FoundBy(_) | Extension::Disks(_) | Extension::Trust(_) | Extension::Move(_),
+            )
             | Self::NoteStore {
                 finding: StoreFinding::Corrupt(_) | StoreFinding::RolledBack(_),
                 ..

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::check_count;
 use tresor_vocabulary::exclusion::{DiskPattern, PATTERNS_MAX};
-use tresor_vocabulary::ids::{PolicyId, SessionId};
+use tresor_vocabulary::ids::{ItemId, PolicyId, SessionId};
 
 use crate::State;
 use crate::access::Scope;
@@ -16,7 +16,11 @@ use crate::command::{Command, PolicySpec};
 use crate::differences::{differences, pairs};
 use crate::disk_records::DiskRecords;
 use crate::entry::Entry;
+use crate::owners::MoveSettings;
 use crate::rules::RuleOptions;
+use crate::tagged::Tagged;
+use crate::trust::Trust;
+use crate::work::CopyPurpose;
 
 /// Each variant replaces one setting of the command's object, or adds a condition to the command. New variants come last.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -32,6 +36,10 @@ pub enum Extension {
     FoundBy(SessionId),
     /// What the backups of a completed attempt have found out about the disks of their VMs.
     Disks(DiskRecords),
+    /// The trust of the workers that join with a token.
+    Trust(Tagged<Trust>),
+    /// The labels and the policy that an item gets when its move ends.
+    Move(Tagged<MoveSettings>),
 }
 
 impl Command {
@@ -43,6 +51,13 @@ impl Command {
             Some(extension) => Self::Extended(Box::new(self), extension),
             None => self,
         }
+    }
+
+    /// The item whose move this command queues.
+    pub(crate) fn moved_item(&self) -> Option<ItemId> {
+        let Self::Enqueue(spec) = self else { return None };
+        let job = spec.work.backup_copy()?;
+        (job.purpose == CopyPurpose::Move).then_some(job.source)
     }
 
     /// The policy that this command creates or replaces.
@@ -132,6 +147,22 @@ impl State {
                 self.note_disk_records(records, &items);
                 Ok(reply)
             }
+            Extension::Trust(trust) => {
+                let Command::CreateJoinToken(spec) = &plain.command else {
+                    return Err(misplaced());
+                };
+                self.check_trust(trust)?;
+                let reply = self.decide(index, plain)?;
+                self.set_token_trust(index, spec.token, trust);
+                Ok(reply)
+            }
+            Extension::Move(settings) => {
+                let item = plain.command.moved_item().ok_or_else(misplaced)?;
+                self.check_move_settings(settings)?;
+                let reply = self.decide(index, plain)?;
+                self.set_move_settings(item, settings);
+                Ok(reply)
+            }
         }
     }
 
@@ -167,6 +198,8 @@ impl State {
                     .concat()
             }
             Extension::ChannelOwner(_) => String::from("; for a tenant"),
+            Extension::Trust(trust) => format!("; trust: {}", self.describe_trust(trust)),
+            Extension::Move(settings) => self.describe_move_settings(command.moved_item(), settings),
             Extension::FoundBy(_) | Extension::Disks(_) => String::new(),
         }
     }

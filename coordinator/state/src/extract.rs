@@ -51,6 +51,8 @@ pub enum RowSelector {
     Unaccounted(VaultId),
     DiskRecord(ItemId),
     Prices(VaultId),
+    VmMoves(ItemId),
+    UnconfirmedPoint(PointId),
 }
 
 impl State {
@@ -128,6 +130,8 @@ impl State {
             RowSelector::ExcludedDisks(id) => self.exclusions.stored(69, &id),
             RowSelector::DiskRecord(id) => self.disk_records.stored(78, &id),
             RowSelector::Prices(id) => self.prices.stored(80, &id),
+            RowSelector::VmMoves(id) => self.vm_moves.stored(87, &id),
+            RowSelector::UnconfirmedPoint(id) => self.unconfirmed_points.stored(88, &id),
             RowSelector::Note(id) => self.notes.stored(25, &id),
             RowSelector::Together(id) => self.together.stored(26, &id),
             RowSelector::Sweep(id) => self.sweeps.stored(27, &id),

@@ -16,8 +16,10 @@ use super::entry::{Actor, Entry, Time};
 use super::key_slots::{CHECK, KeyChange};
 use super::locks::LockTask;
 use super::rows::VaultState;
+use crate::audit::vault_name;
 use crate::backup_copies::CopyRule;
 use crate::command::JobSpec;
+use crate::damage::DAMAGE_FORM;
 use crate::extensions::{Extension, plain_entry};
 use crate::protections::is_weaker;
 use crate::work::{CopyPurpose, StoreJob};
@@ -137,9 +139,12 @@ impl State {
             Extension::ExcludedDisks(patterns) => self
                 .guard(plain)
                 .or_else(|| self.excludes_more(&plain.command, patterns))?,
-            Extension::Rule(_) | Extension::ChannelOwner(_) | Extension::FoundBy(_) | Extension::Disks(_) => {
-                self.guard(plain)?
-            }
+            Extension::Rule(_)
+            | Extension::ChannelOwner(_)
+            | Extension::FoundBy(_)
+            | Extension::Disks(_)
+            | Extension::Trust(_)
+            | Extension::Move(_) => self.guard(plain)?,
         };
         Some(guarded(&(values, extension), detail))
     }
@@ -171,6 +176,60 @@ impl State {
         ))
     }
 
+    /// Describes how the backups of a VM or of disks go on in another vault, as a move would make them.
+    fn changes_vault(&self, former: ItemId, new: &ItemSpec) -> Option<Guarded> {
+        let old = &self.items.get(&former).filter(|_| self.clock.form >= DAMAGE_FORM)?.spec;
+        let keeps_all = PolicySpec::default();
+        let policy = |spec: &ItemSpec| {
+            spec.policy
+                .and_then(|id| self.policies.get(&id))
+                .map_or(&keeps_all, |row| &row.spec)
+        };
+        let rule = |spec: &ItemSpec| self.copy_rule(spec.policy?);
+        let vaults = format!(
+            "from vault {} to vault {}",
+            vault_name(self, old.vault),
+            vault_name(self, new.vault)
+        );
+        let detail = std::iter::once(vaults)
+            .chain(weakens(policy(old), policy(new)))
+            .chain(self.changes_copies((policy(old), rule(old)), (policy(new), rule(new))));
+        let detail = Vec::from_iter(detail).join(", and ");
+        Some(guarded(
+            &(former, new, policy(new)),
+            format!("{} ({former}) goes {detail}", old.name),
+        ))
+    }
+
+    /// Compares an item's new spec with its own past, and with the last protection of its VM or disks in another vault.
+    fn changes_protection(
+        &self,
+        item: Option<ItemId>,
+        new: &ItemSpec,
+        machine: Option<&MachineSpec>,
+    ) -> Option<Guarded> {
+        let own = item.and_then(|item| self.changes_item(item, new, machine));
+        let elsewhere = self
+            .taken_over(item, new, machine)
+            .and_then(|former| self.changes_vault(former, new));
+        match (own, elsewhere) {
+            (Some(own), Some(elsewhere)) => Some(guarded(&(own.0, elsewhere.0), format!("{}; {}", own.1, elsewhere.1))),
+            (own, elsewhere) => own.or(elsewhere),
+        }
+    }
+
+    /// The item in another vault whose VM or disks an item begins to protect. An item that protects them already takes nothing over.
+    fn taken_over(&self, item: Option<ItemId>, new: &ItemSpec, machine: Option<&MachineSpec>) -> Option<ItemId> {
+        let has_them = item
+            .and_then(|item| Some((item, self.items.get(&item)?)))
+            .is_some_and(|(item, old)| {
+                let at = self.machines.get(&item).map(|row| &row.spec.at);
+                let has_disks = machine.is_some() || (&old.spec.host, &old.spec.disks) == (&new.host, &new.disks);
+                old.protected && at == machine.map(|machine| &machine.at) && has_disks
+            });
+        (!has_them && self.clock.form >= DAMAGE_FORM).then(|| self.protection_elsewhere(new, machine))?
+    }
+
     /// Whether an inherited rule covers a guarded command: it could cost a vault that has brought the rule its points or protections.
     ///
     /// Only a delay approves under that rule. So it leaves the rest free, which a site needs after a disaster: hosts, tokens, keys and new stores.
@@ -184,6 +243,14 @@ impl State {
         let has_item_or_copies =
             |item: &ItemId| has_item(item) || self.copy_items_of(*item).any(|copy| has_item(&copy));
         let has_point = |point: &PointId| self.points.get(point).is_some_and(|row| has_item(&row.item));
+        let takes_over = |item, spec: &ItemSpec, machine: Option<&MachineSpec>| {
+            self.taken_over(item, spec, machine)
+                .is_some_and(|former| has_item_or_copies(&former))
+        };
+        let protects = |spec: &ItemSpec, machine: Option<&MachineSpec>| {
+            let rule = spec.policy.and_then(|policy| self.copy_rule(policy));
+            inherits(&spec.vault) || rule.is_some_and(|rule| inherits(&rule.vault)) || takes_over(None, spec, machine)
+        };
         let lock_of = |vault, store| {
             let pending = self.pending_lock(vault, self.store_url(vault, store).ok()?);
             pending.or_else(|| self.store_locks(vault, store)?.policy)
@@ -206,13 +273,15 @@ impl State {
             | C::GiveUpPoints { points }
             | C::LosePoints { points, .. } => points.iter().any(has_point),
             C::Hold { point, .. } | C::Release { point } => has_point(point),
-            C::AcceptItem { item, .. } | C::UpdateItem { item, .. } | C::SetMachine { item, .. } => {
+            C::AcceptItem { item, .. } | C::Unprotect { item } | C::DeclineMachine { item, .. } => {
                 has_item_or_copies(item)
             }
-            C::Protect { spec, .. } | C::ProtectMachine { spec, .. } => {
-                let rule = spec.policy.and_then(|policy| self.copy_rule(policy));
-                inherits(&spec.vault) || rule.is_some_and(|rule| inherits(&rule.vault))
-            }
+            C::UpdateItem { item, spec, .. } => has_item_or_copies(item) || takes_over(Some(*item), spec, None),
+            C::SetMachine {
+                item, spec, machine, ..
+            } => has_item_or_copies(item) || takes_over(Some(*item), spec, Some(machine)),
+            C::Protect { spec, .. } => protects(spec, None),
+            C::ProtectMachine { spec, machine, .. } => protects(spec, Some(machine)),
             C::AddRule { spec, .. } => inherits(&spec.vault),
             C::UpdatePolicy { policy, .. } | C::SetTogether { policy, .. } | C::SetPolicy { policy, .. } => self
                 .items
@@ -265,6 +334,14 @@ impl State {
             C::SetStorageClass { .. } => whole(true),
             // Prices only delay the freeing of space.
             C::SetPrices { .. } => whole(false),
+            // ◆ A trusted worker can delete a vault's data. Less trust must not wait, because a host may be compromised.
+            C::SetTrust { worker, trust } => whole(trust.exceeds(self.trust(*worker))),
+            // ◆ Another endpoint could receive all later backups. A first connection that no store uses yet changes nothing.
+            C::SetConnection { url, connection } => {
+                let is_used = self.connection(url).is_some() || !self.connected_stores(url).is_empty();
+                let values = connection.as_ref().map(|row| (&row.settings, row.fingerprint));
+                is_used.then(|| guarded(&(url, values), ""))
+            }
             // A single restore needs no approval either.
             C::MassRestore(_) => whole(false),
             // A waiver has an effect only with a removal or a move, which need their own approval.
@@ -296,17 +373,23 @@ impl State {
             | C::SetPolicy { policy, spec, .. } => self.changes_policy(*policy, spec, self.copy_rule(*policy)),
             C::Extended(command, extension) => self.guard_extended(&plain_entry(entry, command), extension),
             C::UpdateItem { item, spec, .. } => {
-                self.changes_item(*item, spec, self.machines.get(item).map(|row| &row.spec))
+                self.changes_protection(Some(*item), spec, self.machines.get(item).map(|row| &row.spec))
             }
             C::SetMachine {
                 item, spec, machine, ..
-            } => self.changes_item(*item, spec, Some(machine)),
-            C::Protect { spec, .. } => self.changes_item(self.former_item(&spec.name, spec.vault, None)?, spec, None),
-            C::ProtectMachine { spec, machine, .. } => self.changes_item(
-                self.former_item(&spec.name, spec.vault, Some(machine))?,
+            } => self.changes_protection(Some(*item), spec, Some(machine)),
+            C::Protect { spec, .. } => {
+                self.changes_protection(self.former_item(&spec.name, spec.vault, None), spec, None)
+            }
+            C::ProtectMachine { spec, machine, .. } => self.changes_protection(
+                self.former_item(&spec.name, spec.vault, Some(machine)),
                 spec,
                 Some(machine),
             ),
+            // ◆ With a second item in another vault, the VM would still count as safe.
+            C::Unprotect { item } | C::DeclineMachine { item, .. } => {
+                self.changes_vault(*item, self.successor_of(*item)?)
+            }
             // Backups of an old copy would push the real points out.
             C::LocateItem { .. } => whole(true),
             // A rule may protect a former item under another policy.
@@ -381,7 +464,7 @@ impl State {
             | C::MoveVault { .. }
             | C::CreatePolicy { .. }
             | C::RemovePolicy { .. } => None,
-            C::Unprotect { .. } | C::DeclineMachine { .. } | C::RemoveRule { .. } | C::SetItemDrills { .. } => None,
+            C::RemoveRule { .. } | C::SetItemDrills { .. } => None,
             C::SetLimit { .. } | C::RemoveLimit { .. } | C::AddChannel(_) | C::NoteTested { .. } | C::Note { .. } => {
                 None
             }

@@ -38,6 +38,7 @@ impl State {
     fn check_work(&self, spec: &JobSpec) -> Result<(), Refusal> {
         if let Some(worker) = spec.work.host().and_then(|host| self.worker_named(host)) {
             self.check_lasting_host(worker, &spec.work)?;
+            self.check_trusted(worker, spec)?;
         }
         let vault = match spec.work {
             Work::Delete => self.deletable_vault(spec.vault)?,

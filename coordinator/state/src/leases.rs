@@ -43,6 +43,7 @@ impl State {
             return Err(Refusal::held(format!("worker {} runs no jobs", row.name)));
         }
         self.check_lasting_host(worker, &job.spec.work)?;
+        self.check_trusted(worker, &job.spec)?;
         let (taken, max) = match job.spec.work.is_detached() {
             true => (self.running_on(worker).apart, DETACHED_MAX),
             false => (
@@ -71,7 +72,8 @@ impl State {
         if !job.spec.work.items().is_empty() && self.stores.get(&job.spec.vault).is_some_and(is_turning) {
             return Err(Refusal::held("the vault is about to change to other stores"));
         }
-        let pins = self.pins_of(job.spec.vault, &job.spec.work)?;
+        let pins = self.pins_of(job.spec.vault, &job.spec.work, worker)?;
+        let restore = self.is_source(worker).then(|| job.spec.work.clone());
         let (epoch, session) = (Epoch(index), SessionId(index));
         let copies_to = job.copies_to();
         let session = match job.attempts.last() {
@@ -98,6 +100,9 @@ impl State {
             self.views.note_pin(Comes, *point);
         }
         self.sessions.insert(session, row);
+        if let Some(work) = restore {
+            self.invite_restored_vm(worker, &work);
+        }
         let mut forgotten = Vec::new();
         self.change_job(id, |job| {
             job.state = JobState::Leased;
@@ -137,16 +142,17 @@ impl State {
     /// The points that a session of this work pins: a backup's parents, or the point that a reader reads.
     ///
     /// ◆ Refused if the point is gone. A soft-deleted point may be read, but is never a parent: [`State::newest_point`] returns a visible one.
-    fn pins_of(&self, vault: VaultId, work: &Work) -> Result<Vec<PointId>, Refusal> {
+    fn pins_of(&self, vault: VaultId, work: &Work, worker: WorkerId) -> Result<Vec<PointId>, Refusal> {
+        let parents = |items| self.parents_among(vault, items, |point| self.may_inherit(point, worker));
         if let Some(point) = work.point() {
             self.points.known("point", &point)?;
             // A backup copy reads one point, and has a parent in its own vault.
-            return Ok([vec![point], self.parents_of(vault, work.items())].concat());
+            return Ok([vec![point], parents(work.items())].concat());
         }
         let is_protected = |item| self.items.get(item).is_some_and(|item| item.protected);
         match work.items() {
             [] => Ok(Vec::new()),
-            items if items.iter().all(is_protected) => Ok(self.parents_of(vault, items)),
+            items if items.iter().all(is_protected) => Ok(parents(items)),
             _ => Err(Refusal::held("the item is no longer protected")),
         }
     }
@@ -336,7 +342,7 @@ impl State {
         }
         let vault = job.spec.vault;
         let work = job.spec.work.clone();
-        let started = attempt.started;
+        let (started, worker) = (attempt.started, attempt.worker);
         // A backup copy is manual or suspect only as `commit_copy` says.
         let is_copy = work.backup_copy().is_some();
         let is_manual = job.spec.occurrence.is_none() && !is_copy && !self.approvals.is_empty();
@@ -359,6 +365,7 @@ impl State {
             inherited,
         };
         let ending = work.kind().complete(self, &done)?;
+        self.mark_unconfirmed_points(worker, outcome);
         if let Outcome::Measured(_, samples) = &completion.outcome
             && !is_copy
             && work.rollback().is_none()

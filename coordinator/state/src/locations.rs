@@ -92,6 +92,7 @@ impl State {
         let mut changed = 0;
         for change in changes {
             if self.is_libvirt_vm(change.item) && self.location(change.item) == change.before.as_ref() {
+                self.note_reported_host(change.item, &change.after.worker);
                 self.set_location(change.item, change.after.clone());
                 changed += 1;
             }
@@ -114,15 +115,20 @@ impl State {
         {
             self.note_other_source(item);
         }
+        let only_confirms = self.unconfirmed_move(item).is_some_and(|moved| moved.to == worker);
+        self.confirm_host(item, worker);
         self.set_location(item, VmLocation::new(worker, Evidence::Stated));
-        // ◆ This copy's dirty bitmaps know nothing of the points that another copy gave.
-        self.machines.change(&item, |row| row.since_full = u32::MAX);
+        if !only_confirms {
+            // ◆ This copy's dirty bitmaps know nothing of the points that another copy gave.
+            self.machines.change(&item, |row| row.since_full = u32::MAX);
+        }
         Ok(Reply::Done)
     }
 
     /// A failover chooses the VM's host, and may leave the VM off.
     pub(super) fn locate_by_failover(&mut self, item: ItemId, worker: &str) {
         if self.clock.form >= OBSERVATIONS_FORM && self.is_libvirt_vm(item) {
+            self.confirm_host(item, worker);
             self.set_location(item, VmLocation::new(worker, Evidence::Stated));
         }
     }
@@ -131,6 +137,7 @@ impl State {
     pub(super) fn doubt_locations(&mut self) {
         let machines = &self.machines;
         self.locations.retain(|item, _| machines.contains(item));
+        self.vm_moves.retain(|item, _| machines.contains(item));
         self.locations.change_all(|row| {
             if !matches!(row.evidence, Evidence::MigratedAway | Evidence::Disputed) {
                 row.evidence = Evidence::Assumed;
@@ -139,7 +146,7 @@ impl State {
         });
     }
 
-    fn is_libvirt_vm(&self, item: ItemId) -> bool {
+    pub(super) fn is_libvirt_vm(&self, item: ItemId) -> bool {
         let row = self.machines.get(&item);
         row.is_some_and(|row| matches!(row.spec.at, VmLocator::Libvirt(_)))
     }

@@ -353,6 +353,7 @@ impl State {
     pub(super) fn put_machine(&mut self, id: ItemId, row: Option<Machine>) {
         if self.machines.get(&id).map(|known| &known.spec.at) != row.as_ref().map(|row| &row.spec.at) {
             self.locations.remove(&id);
+            self.vm_moves.remove(&id);
             // ◆ In another VM, the same target is another disk.
             self.exclusions.remove(&id);
             self.disk_records.remove(&id);

@@ -114,6 +114,7 @@ impl State {
             kept_life: None,
         };
         self.workers.insert(id, row);
+        self.inherit_trust(index, id, spec.token);
         Ok(Reply::Made(index))
     }
 
@@ -170,6 +171,7 @@ impl State {
         self.certificates.remove(&id);
         self.worker_hosts.remove(&id);
         self.protocol_levels.remove(&id);
+        self.worker_trusts.remove(&id);
         self.detached_reads.remove(&id);
         self.note_ephemeral_removed(id);
         self.limits.remove(&LimitSubject::Worker(id));

@@ -21,6 +21,7 @@ use crate::costs::VaultTraffic;
 use crate::protections::Carried;
 use crate::start_plans::StartPlan;
 use crate::tagged::Tagged;
+use crate::vm_moves::UnconfirmedMove;
 
 /// The first log version with observations, and with the owners of holds.
 pub const OBSERVATIONS_FORM: u16 = 16;
@@ -54,6 +55,9 @@ pub enum Observation {
     /// How far a running backup or backup copy has come.
     #[doc(hidden)]
     Progress(JobId, Epoch, Tagged<AttemptProgress>),
+    /// The former host of a VM says that it has migrated, and only one source worker has it.
+    #[doc(hidden)]
+    Migrated(ItemId, Tagged<UnconfirmedMove>),
 }
 
 /// A host as a worker reports it. An id that the worker does not know is empty.
@@ -138,6 +142,7 @@ impl State {
             Observation::StartPlans(vault, plans) => return self.note_start_plans(*vault, plans),
             Observation::Traffic(vault, traffic) => return self.note_traffic(*vault, traffic),
             Observation::Progress(job, epoch, progress) => return self.note_progress(*job, *epoch, progress.0),
+            Observation::Migrated(item, moved) => return self.confirm_migration(*item, moved),
             Observation::WorkerHost(worker, host) => {
                 let mut row = self.checked_hosts(*worker, host)?;
                 row.host = Some(host.clone());

@@ -132,6 +132,7 @@ impl State {
             let item = point.item;
             // The proposer saw an older state, so check again. A user may have held, kept or removed the point since.
             let kept = point.held.is_some() || point.keep_until.is_some_and(|until| until > now);
+            let kept = kept || self.keeps_confirmed_points(item) && !self.is_unconfirmed(id);
             if by_retention && kept {
                 continue;
             }
@@ -218,6 +219,7 @@ impl State {
             self.origins.remove(&id);
             self.tags.remove(&id);
             self.manual.remove(&id);
+            self.unconfirmed_points.remove(&id);
             self.hold_owners.remove(&id);
             self.point_locks.remove(&id);
             if let Some(vault) = vault {

@@ -93,6 +93,8 @@ impl State {
             || !self.unaccounted.is_empty()
             || !self.disk_records.is_empty()
             || !self.prices.is_empty()
+            || !self.vm_moves.is_empty()
+            || !self.unconfirmed_points.is_empty()
         {
             self.clock.form = self.clock.form.max(crate::damage::DAMAGE_FORM);
         }
@@ -230,6 +232,7 @@ impl State {
         self.tags.retain(|id, _| points.contains(id) || given_up.contains(id));
         self.notes.retain(|id, _| points.contains(id));
         self.hold_owners.retain(|id, _| points.contains(id));
+        self.unconfirmed_points.retain(|id, _| points.contains(id));
         self.left_out.retain(|(_, id), _| points.contains(id));
         self.together.retain(|id, _| policies.contains(id));
         self.policy_drills.retain(|id, _| policies.contains(id));
@@ -333,6 +336,8 @@ impl State {
         self.certificates.clear();
         self.worker_hosts.clear();
         self.protocol_levels.clear();
+        self.worker_trusts.clear();
+        self.token_trusts.clear();
         self.ephemeral.clear();
         self.detached_reads.clear();
         // Index slots belonged to incarnations of those workers.

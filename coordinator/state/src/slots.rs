@@ -46,7 +46,7 @@ impl State {
             if row.life.is_none() {
                 return Err(Refusal::missing("worker", worker));
             }
-            if row.facts.serves.is_empty() {
+            if row.facts.serves.is_empty() || self.trust(*worker).is_limited() {
                 return Err(Refusal::held(format!("worker {} answers for no slots", row.name)));
             }
         }

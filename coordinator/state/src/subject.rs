@@ -81,9 +81,10 @@ impl Subject {
             Command::AddWorker(_) | Command::AddEphemeralWorker(_) => {
                 made.map_or(Self::Other, |made| Self::Worker(WorkerId(made)))
             }
-            Command::Register { worker, .. } | Command::Drain { worker, .. } | Command::RemoveWorker { worker } => {
-                Self::Worker(*worker)
-            }
+            Command::Register { worker, .. }
+            | Command::Drain { worker, .. }
+            | Command::SetTrust { worker, .. }
+            | Command::RemoveWorker { worker } => Self::Worker(*worker),
             Command::CreateApiToken(spec) | Command::Access(AccessChange::Token(spec, _)) => Self::Token(spec.token),
             Command::CreateJoinToken(spec) => Self::Token(spec.token),
             Command::MassRestore(change) => change.of().or(made).map_or(Self::Other, Self::MassRestore),

@@ -20,6 +20,7 @@ impl State {
         {
             self.tokens.remove(&gone);
             self.token_access.remove(&gone);
+            self.token_trusts.remove(&gone);
             self.forget_visits_of(gone);
         }
         Refusal::check_room("tokens", self.tokens.len(), TOKENS_MAX)?;

@@ -300,6 +300,8 @@ impl Encoder {
                 RowSelector::Machine,
                 RowSelector::ItemDrills,
                 RowSelector::Signal,
+                // ◆ A truncated catalogue must not have the location without this row.
+                RowSelector::VmMoves,
                 RowSelector::Location,
                 RowSelector::SourceChange,
                 RowSelector::CopyLink,
@@ -376,7 +378,8 @@ impl Encoder {
     }
 
     fn write_point(&mut self, state: &State, point: PointId) -> bool {
-        self.write(state, RowSelector::Point(point))
+        self.write(state, RowSelector::UnconfirmedPoint(point))
+            && self.write(state, RowSelector::Point(point))
             && self.write(state, RowSelector::Note(point))
             && self.write(state, RowSelector::Tag(point))
             && self.write(state, RowSelector::PointLocks(point))

@@ -138,6 +138,10 @@ fn source(state: &State, vault: &VaultEvidence, id: ItemId, newest: Time) -> Con
         .is_some_and(|location| location.evidence == Evidence::Disputed)
     {
         Condition::new(Reason::SourceDisputed, None)
+    } else if let Some(moved) = state.unconfirmed_move(id) {
+        Condition::new(Reason::SourceUnconfirmed, moved.since)
+    } else if state.newest_point(id).is_some_and(|point| state.is_unconfirmed(point)) {
+        Condition::new(Reason::SourceUnconfirmed, newest)
     } else {
         Condition::new(Reason::SourceConfirmed, newest)
     }

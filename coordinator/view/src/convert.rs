@@ -463,6 +463,7 @@ pub fn worker(
         no_jobs: !worker.facts.jobs,
         ephemeral: state.is_ephemeral(id),
         maintenance: u32::try_from(state.running_on(id).maintenance).unwrap_or(u32::MAX),
+        trust: Some(crate::trust::message(state, state.trust(id))),
         items: None,
         takers: None,
         faults: faults_of_worker(state, presence, id, now_ms)
@@ -494,6 +495,8 @@ pub fn token(state: &State, id: TokenId, token: &Token) -> v1::Token {
             access.map_or(&Default::default(), |access| &access.scope),
         )),
         signed_in: access.is_some_and(|access| access.person.is_some()),
+        trust: (role.parse() == Ok(tresor_proto::tls::Role::Worker))
+            .then(|| crate::trust::message(state, state.token_trust(id))),
     }
 }
 

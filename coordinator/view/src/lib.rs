@@ -27,6 +27,8 @@ pub mod catalogue;
 pub mod compliance;
 pub mod conditions;
 pub mod config;
+#[doc(hidden)]
+pub mod connections;
 pub mod convert;
 #[doc(hidden)]
 pub mod costs;
@@ -53,6 +55,8 @@ pub mod machine;
 pub mod mass_restore;
 pub mod metrics;
 pub mod own_target;
+#[doc(hidden)]
+pub mod owner_change;
 pub mod plan_file;
 pub mod policy;
 pub mod resolve;
@@ -65,6 +69,8 @@ pub mod stores;
 pub mod sweep;
 pub mod tenant;
 mod toml_outline;
+#[doc(hidden)]
+pub mod trust;
 mod vm_names;
 
 pub use error::RequestError;

@@ -256,15 +256,21 @@ pub(crate) fn of_item(state: &State, item: ItemId) -> Option<v1::MachineSpec> {
     })
 }
 
+/// An offered receiver that is a URL prefix, and not a host name.
+pub(crate) fn offered_url(offer: &str) -> Option<url::Url> {
+    let url = url::Url::parse(offer).ok()?;
+    (matches!(url.scheme(), "http" | "https") && url.username().is_empty() && url.query().is_none()).then_some(url)
+}
+
 pub(crate) fn rule_options(state: &State, message: &v1::Rule) -> Result<RuleOptions, RequestError> {
     if message
         .offered_receivers
         .iter()
-        .any(|host| host.contains(['/', ':', ' ']))
+        .any(|offer| offer.contains([' ', ',']) || offer.contains(['/', ':']) && offered_url(offer).is_none())
     {
         return Err(RequestError::invalid(
             "rule.offered_receivers",
-            "must be host names, such as hooks.example.org",
+            "must each be one host name or URL prefix, such as hooks.example.org or https://hooks.example.org/shop",
         ));
     }
     let offered = message.offered_policies.iter().map(|name| resolve::policy(state, name));
@@ -274,7 +280,7 @@ pub(crate) fn rule_options(state: &State, message: &v1::Rule) -> Result<RuleOpti
         offered_receivers: message
             .offered_receivers
             .iter()
-            .map(|host| host.to_ascii_lowercase())
+            .map(|offer| offered_url(offer).map_or_else(|| offer.to_ascii_lowercase(), String::from))
             .collect(),
         awaits_tenant: message.policy.is_empty(),
         excluded_disks: crate::exclusions::patterns(&message.exclude_disks)?,

@@ -81,12 +81,24 @@ pub fn keep_own_machines(state: &State, presence: &Presence, scope: &Scope, mach
 
 /// ◆ The coordinator sends from inside the admins' network. So a tenant's channel reaches only the hosts that a rule offers.
 pub fn check_receiver(state: &State, scope: &Scope, host: &str) -> Checked {
+    check_receiver_url(state, scope, host, "")
+}
+
+/// As [`check_receiver`]. A webhook's `url` may also begin with an offered prefix.
+pub fn check_receiver_url(state: &State, scope: &Scope, host: &str, url: &str) -> Checked {
     let offered = Vec::from_iter(
         rules_of(state, scope)
             .into_iter()
             .flat_map(|(_, options)| options.offered_receivers),
     );
-    if offered.iter().any(|pattern| fits(pattern, &host.to_ascii_lowercase())) {
+    let url = url::Url::parse(url).ok();
+    let allows = |offer: &String| match machine::offered_url(offer) {
+        Some(prefix) => url.as_ref().is_some_and(|url| {
+            url.origin() == prefix.origin() && tresor_proto::connections::covers(prefix.path(), url.path())
+        }),
+        None => fits(offer, &host.to_ascii_lowercase()),
+    };
+    if offered.iter().any(allows) {
         return Ok(());
     }
     Err(RequestError::Denied {

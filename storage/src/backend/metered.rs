@@ -165,6 +165,12 @@ impl Counters {
         self.now().retried.clone()
     }
 
+    /// Records an error after which a request is repeated.
+    #[doc(hidden)]
+    pub fn note_retried(&self, error: String) {
+        self.now().retried = Some((tokio::time::Instant::now(), error));
+    }
+
     /// How long requests took.
     pub fn times(&self) -> RequestTimes {
         self.now().times

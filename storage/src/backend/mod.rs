@@ -18,6 +18,7 @@ pub mod volatile_store;
 
 mod copies;
 mod damage_reports;
+mod environment;
 mod file;
 mod flight;
 mod listing;

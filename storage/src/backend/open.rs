@@ -77,6 +77,13 @@ pub struct StoreConfig {
     /// How long a store may take to respond, not counting the transfer, and how long a transfer may stall. The default is 30 s.
     /// For `file://` it is 10 minutes, because a timeout on a slow disk only means writing everything again.
     pub request_timeout: Option<Duration>,
+    /// S3: the server-side encryption of puts: `AES256`, `aws:kms` or `aws:kms:dsse`.
+    pub server_side_encryption: Option<String>,
+    /// S3: the KMS key of that encryption.
+    pub kms_key_id: Option<String>,
+    /// Takes only proxy settings from the environment, and credentials if it has none.
+    #[doc(hidden)]
+    pub is_complete: bool,
     /// Reloads the configuration when its files change, for stores that stay open long.
     pub renewal: Option<Renewal>,
     /// Reads a versioned bucket as it was at this time, and writes nothing.
@@ -115,6 +122,26 @@ impl OpenStore {
             config.bounds,
             &counters,
         );
+        Self {
+            backend: stack(ThrottleChain::default(), PutTerms::default()),
+            counters,
+            url: url.to_owned(),
+            stack,
+            folder: None,
+            versions: None,
+            terms: PutTerms::default(),
+        }
+    }
+
+    /// Opens a store that another process operates. `make` gets the throttles of a view, and its backend repeats failed requests itself.
+    #[doc(hidden)]
+    pub fn delegated<B: Backend>(
+        url: &str,
+        counters: Arc<Counters>,
+        make: impl Fn(ThrottleChain) -> B + Send + Sync + 'static,
+    ) -> Self {
+        let counted = Arc::clone(&counters);
+        let stack: Stack = Arc::new(move |pace, _| Arc::new(Metered::new(make(pace), Arc::clone(&counted))));
         Self {
             backend: stack(ThrottleChain::default(), PutTerms::default()),
             counters,

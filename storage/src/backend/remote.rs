@@ -14,7 +14,7 @@ use super::renewal::StoreClients;
 use super::response_class::ClassifyingConnector;
 use super::tls::ExtraRoots;
 use super::version_client::{Signer, VersionClient};
-use super::{Counters, StoreConfig};
+use super::{Counters, StoreConfig, environment};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -153,12 +153,16 @@ const AZURE_BATCH: usize = 256;
 pub(super) fn s3(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -> Result<StoreClients, String> {
     let trust = ExtraRoots::read(config.ca_certificates.as_deref())?;
     let options = client(config, &trust, "AWS_")?;
-    let mut builder = AmazonS3Builder::from_env()
-        .with_bucket_name(bucket)
-        .with_retry(no_retries())
-        .with_client_options(options.clone())
-        // Every S3 store supports single deletes. Batch deletes use a second client, and not every store supports them.
-        .with_disable_bulk_delete(true);
+    let mut builder = environment::builder(
+        ("AWS_", config),
+        AmazonS3Builder::from_env,
+        AmazonS3Builder::with_config,
+    )
+    .with_bucket_name(bucket)
+    .with_retry(no_retries())
+    .with_client_options(options.clone())
+    // Every S3 store supports single deletes. Batch deletes use a second client, and not every store supports them.
+    .with_disable_bulk_delete(true);
     let mut host = None;
     if let Some(endpoint) = &config.endpoint {
         let mut endpoint = endpoint.clone();
@@ -183,6 +187,15 @@ pub(super) fn s3(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -
     }
     if let Some(token) = &config.session_token {
         builder = builder.with_token(word("the session token", token.reveal())?);
+    }
+    for (name, value) in [
+        ("aws_server_side_encryption", &config.server_side_encryption),
+        ("aws_sse_kms_key_id", &config.kms_key_id),
+    ] {
+        // The library exports these keys only by their names.
+        if let (Ok(key), Some(value)) = (name.parse(), value) {
+            builder = builder.with_config(key, value);
+        }
     }
     if config.virtual_hosted {
         builder = builder.with_virtual_hosted_style_request(true);
@@ -224,11 +237,15 @@ pub(super) fn azure(container: &str, config: &StoreConfig, counters: &Arc<Counte
     let trust = ExtraRoots::read(config.ca_certificates.as_deref())?;
     let options = client(config, &trust, "AZURE_")?;
     let connector = ClassifyingConnector::new(container, None, trust, counters);
-    let mut builder = MicrosoftAzureBuilder::from_env()
-        .with_container_name(container)
-        .with_retry(no_retries())
-        .with_client_options(options.clone())
-        .with_http_connector(connector.clone());
+    let mut builder = environment::builder(
+        ("AZURE_", config),
+        MicrosoftAzureBuilder::from_env,
+        MicrosoftAzureBuilder::with_config,
+    )
+    .with_container_name(container)
+    .with_retry(no_retries())
+    .with_client_options(options.clone())
+    .with_http_connector(connector.clone());
     if let Some(endpoint) = &config.endpoint {
         builder = builder.with_endpoint(endpoint.clone());
     }
@@ -272,11 +289,15 @@ pub(super) fn google(bucket: &str, config: &StoreConfig, counters: &Arc<Counters
     let trust = ExtraRoots::read(config.ca_certificates.as_deref())?;
     let options = client(config, &trust, "GOOGLE_")?;
     let connector = ClassifyingConnector::new(bucket, None, trust, counters);
-    let mut builder = GoogleCloudStorageBuilder::from_env()
-        .with_bucket_name(bucket)
-        .with_retry(no_retries())
-        .with_client_options(options.clone())
-        .with_http_connector(connector.clone());
+    let mut builder = environment::builder(
+        ("GOOGLE_", config),
+        GoogleCloudStorageBuilder::from_env,
+        GoogleCloudStorageBuilder::with_config,
+    )
+    .with_bucket_name(bucket)
+    .with_retry(no_retries())
+    .with_client_options(options.clone())
+    .with_http_connector(connector.clone());
     if let Some(endpoint) = &config.endpoint {
         builder = builder.with_base_url(endpoint);
     }

@@ -18,6 +18,7 @@ use super::{BackendError, StoreConfig};
 /// How long after a rotation a denial counts as transient. The files change one by one, and new keys reach a store with a delay.
 const SETTLING: Duration = Duration::from_secs(60);
 
+type Version = dyn Fn() -> u64 + Send + Sync;
 type Read = dyn Fn() -> Result<StoreConfig, String> + Send + Sync;
 
 /// The files that a configuration was read from, and the function that reloads it.
@@ -26,6 +27,7 @@ pub struct Renewal {
     files: Arc<[PathBuf]>,
     seen: FileStamps,
     read: Arc<Read>,
+    version: Option<Arc<Version>>,
 }
 
 /// Device, inode, length and mtime of each file, for detecting changes. A missing file has `None`.
@@ -42,7 +44,23 @@ impl Renewal {
             seen: look(&files),
             files,
             read: Arc::new(read),
+            version: None,
         }
+    }
+
+    /// Also reloads the configuration whenever `version` returns another number. Call this before the configuration is first read.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn following(mut self, version: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
+        self.version = Some(Arc::new(version));
+        self.seen = self.look();
+        self
+    }
+
+    fn look(&self) -> FileStamps {
+        let mut stamps = look(&self.files);
+        stamps.extend(self.version.as_ref().map(|version| Some((version(), 0, 0, 0, 0))));
+        stamps
     }
 }
 
@@ -100,7 +118,7 @@ impl Client {
         config: &StoreConfig,
         make: impl Fn(&StoreConfig) -> Result<StoreClients, String> + Send + Sync + 'static,
     ) -> Result<Self, String> {
-        let renewal = config.renewal.clone().filter(|renewal| !renewal.files.is_empty());
+        let renewal = config.renewal.clone().filter(|renewal| !renewal.seen.is_empty());
         let made = CurrentClients {
             stores: make(config)?,
             seen: renewal.as_ref().map(|renewal| renewal.seen.clone()).unwrap_or_default(),
@@ -121,7 +139,7 @@ impl Client {
         let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(renewal) = &self.renewal {
             // Stat the files before reading them. The next request then notices a change that happens meanwhile.
-            let seen = look(&renewal.files);
+            let seen = renewal.look();
             if seen != made.seen {
                 match (renewal.read)().and_then(|config| (self.make)(&config)) {
                     Ok(stores) => {
@@ -141,7 +159,7 @@ impl Client {
     fn is_changing(&self) -> bool {
         let Some(renewal) = &self.renewal else { return false };
         let made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
-        made.renewed.is_some_and(|renewed| renewed.elapsed() < SETTLING) || look(&renewal.files) != made.seen
+        made.renewed.is_some_and(|renewed| renewed.elapsed() < SETTLING) || renewal.look() != made.seen
     }
 
     /// Turns a denial during a rotation into a transient error.

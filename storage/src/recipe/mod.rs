@@ -10,6 +10,7 @@ mod leaves;
 mod name;
 mod node;
 mod patched;
+mod references;
 mod root;
 mod tree;
 
@@ -18,5 +19,6 @@ pub use leaf::{Entry, Leaf, Part, leaf_id};
 pub use leaves::{LeafRun, LeafSink, RangeLeaf};
 pub use name::name_of;
 pub use node::{Child, Node};
+pub(crate) use references::{Reference, references_of};
 pub use root::{Root, location_from_stored, location_to_stored, writer_from_stored, writer_to_stored};
 pub use tree::{NodeSource, Tree, diff};

@@ -92,12 +92,8 @@ pub fn compress_into(plain: &[u8], level: i32, mut bytes: Vec<u8>) -> Compressed
 }
 
 /// Reverses [`compress`] into an empty buffer. The result has exactly `plain_length` bytes, and the buffer never grows beyond that.
-pub(crate) fn decompress(
-    codec: Codec,
-    coded: &[u8],
-    plain_length: u32,
-    mut plain: Vec<u8>,
-) -> Result<Vec<u8>, FormatError> {
+#[doc(hidden)]
+pub fn decompress(codec: Codec, coded: &[u8], plain_length: u32, mut plain: Vec<u8>) -> Result<Vec<u8>, FormatError> {
     plain.clear();
     match codec {
         Codec::Raw => plain.extend_from_slice(coded),

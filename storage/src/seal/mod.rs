@@ -7,6 +7,8 @@ mod frame;
 mod header;
 mod object;
 
+#[doc(hidden)]
+pub use compress::decompress;
 pub use compress::{Codec, Compressed, compress, compress_into, compressed_room};
 pub(crate) use frame::PendingFrame;
 pub use frame::{FRAME_HEADER, FRAME_OVERHEAD, FrameHeader, FrameKind, ObjectSeal};

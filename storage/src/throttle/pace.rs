@@ -171,7 +171,8 @@ impl ThrottleChain {
     }
 
     /// Yields the buffers in throttled slices. Each poll counts as progress, because the consumer has sent the earlier slices or has them in flight.
-    pub(crate) fn stream(self, buffers: Vec<Bytes>) -> impl Stream<Item = Bytes> + Send {
+    #[doc(hidden)]
+    pub fn stream(self, buffers: Vec<Bytes>) -> impl Stream<Item = Bytes> + Send {
         let mut buffers = buffers;
         buffers.reverse();
         futures::stream::unfold((self, buffers), |(pace, mut buffers)| async move {

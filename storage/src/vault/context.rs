@@ -8,6 +8,7 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
 
 use super::metadata_cache::{CacheUse, MetadataCache};
+use super::piece_source::PieceSource;
 use crate::backend::{Backend, BackendError, Copies, DamageReports, ListedObject, Member, PackDamage};
 use crate::bounds::PACK_MAX;
 use crate::chunk::{Cutter, Fingerprinter, IdKeys, Profile};
@@ -38,6 +39,7 @@ pub struct Vault {
     /// The first data loss that a caller met and worked around.
     loss: Arc<Mutex<Option<String>>>,
     pub(super) cache: Option<CacheUse>,
+    piece_source: Option<Arc<dyn PieceSource>>,
 }
 
 impl std::fmt::Debug for Vault {
@@ -65,7 +67,20 @@ impl Vault {
             verified_store: None,
             loss: Arc::default(),
             cache: None,
+            piece_source: None,
         }
+    }
+
+    /// The same vault, for a process that may read no pack. Its readers get their pieces from `source`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_piece_source(self, source: Arc<dyn PieceSource>) -> Self {
+        let piece_source = Some(source);
+        Self { piece_source, ..self }
+    }
+
+    pub(crate) fn piece_source(&self) -> Option<&Arc<dyn PieceSource>> {
+        self.piece_source.as_ref()
     }
 
     /// The same vault, which adds the recipes that it writes to a cache.
@@ -128,6 +143,7 @@ impl Vault {
             verified_store: None,
             loss: Arc::clone(&self.loss),
             cache: self.cache.clone(),
+            piece_source: self.piece_source.clone(),
         }
     }
 

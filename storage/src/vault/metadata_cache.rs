@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::{Vault, names};
 use crate::ids::PackId;
-use crate::pack::FinishedPack;
+use crate::pack::Footer;
 use crate::seal::{FrameKind, OBJECT_HEADER};
 
 /// Names an object, or a frame of a pack.
@@ -70,19 +70,14 @@ impl Vault {
     }
 
     /// Caches the recipe frames of a new pack, because the next backup and the next garbage collection will read them.
-    pub(super) async fn cache_recipes(&self, pack: &FinishedPack) {
+    pub(crate) async fn cache_recipes(&self, name: &str, footer: &Footer, pack: &[u8]) {
         let Some(CacheUse { cache, .. }) = &self.cache else {
             return;
         };
-        for frame in pack
-            .footer
-            .frames
-            .iter()
-            .filter(|frame| frame.kind == FrameKind::Recipe)
-        {
-            let bytes = &pack.object[frame.offset as usize..][..frame.length as usize];
+        for frame in footer.frames.iter().filter(|frame| frame.kind == FrameKind::Recipe) {
+            let bytes = &pack[frame.offset as usize..][..frame.length as usize];
             cache
-                .put(self.key(&pack.name, frame.offset), Bytes::copy_from_slice(bytes))
+                .put(self.key(name, frame.offset), Bytes::copy_from_slice(bytes))
                 .await;
         }
     }

@@ -11,6 +11,10 @@ mod metadata_cache;
 pub mod names;
 pub mod naming;
 mod parent;
+#[doc(hidden)]
+pub mod piece_server;
+#[doc(hidden)]
+pub mod piece_source;
 mod reader;
 pub mod revisions;
 #[doc(hidden)]

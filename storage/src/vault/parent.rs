@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tresor_vocabulary::causes::chain;
 
 use super::context::Vault;
+use super::piece_source::{PieceKind, WantedPiece};
 use super::reader::VaultReader;
 use crate::error::Result;
 use crate::ids::{ChunkId, Location, PackId};
@@ -21,13 +22,16 @@ pub struct ParentNodes {
     reader: Arc<VaultReader>,
     /// ◆ From the main store only, because GC marks by that store alone. Another store may still point to an earlier GC run's locations.
     moves: Arc<RelocationResolver>,
+    /// What a remote reader asks for.
+    kind: PieceKind,
 }
 
 impl ParentNodes {
     /// Reads nodes through `reader`.
     pub fn new(reader: Arc<VaultReader>) -> Self {
         let moves = reader.moves().in_main();
-        Self { reader, moves }
+        let kind = PieceKind::SameNode;
+        Self { reader, moves, kind }
     }
 
     /// Reads nodes from the worker's metadata cache where it can. ◆ So a read does not show that the store's copy is intact.
@@ -35,7 +39,10 @@ impl ParentNodes {
     pub fn through_cache(reader: &Arc<VaultReader>) -> Self {
         let vault = Vault::through_cache(reader.vault());
         if Arc::ptr_eq(&vault, reader.vault()) {
-            return Self::new(Arc::clone(reader));
+            return Self {
+                kind: PieceKind::CachedNode,
+                ..Self::new(Arc::clone(reader))
+            };
         }
         Self::new(Arc::new(
             VaultReader::new(vault, None).led_by(Arc::clone(reader.moves())),
@@ -64,7 +71,17 @@ impl ParentNodes {
 #[async_trait]
 impl NodeSource for ParentNodes {
     async fn node(&self, id: ChunkId, hint: Location) -> Result<Bytes> {
-        self.reader.same_node(id, hint).await
+        let kind = self.kind;
+        match self.reader.vault().piece_source() {
+            Some(source) => {
+                Box::pin(
+                    self.reader
+                        .remote_piece(source.as_ref(), WantedPiece { kind, id, hint }),
+                )
+                .await
+            }
+            None => self.reader.same_node(id, hint).await,
+        }
     }
 
     /// ◆ A new recipe may use these locations for its parent's pieces. While its session is open, garbage collection marks the parent's pieces,
@@ -73,6 +90,10 @@ impl NodeSource for ParentNodes {
         self.moves.list().await;
         if !hints.iter().any(|hint| self.moves.has_moved(hint.pack)) {
             return None;
+        }
+        // Only the source of the pieces knows the vault's stores.
+        if let Some(source) = self.reader.vault().piece_source() {
+            return source.places_now(hints).await;
         }
         match self.moves.resolve_all(hints).await {
             Ok(places) => Some(self.in_all_stores(hints, places).await).filter(|places| places != hints),

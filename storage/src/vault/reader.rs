@@ -1,6 +1,8 @@
 //! Reads pieces of a vault by their hints. If a pack was garbage collected, follows the redirects in `moved/`, and then asks the index.
 //! Its last resort is a search of the store for duplicates.
 
+mod remote;
+
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::ops::Range;
@@ -15,6 +17,7 @@ use tresor_vocabulary::failure::Kind;
 use super::cache::Cache;
 use super::context::Vault;
 use super::duplicates::{Duplicates, is_of_object};
+use super::piece_source::{PieceKind, WantedPiece};
 use crate::backend::{Backend, BackendError};
 use crate::bounds::{FRAME_CHUNKS_PLAIN_MAX, FRAME_PLAIN_TARGET, READ_REQUEST_MAX, RECIPE_NODE_MAX};
 use crate::buffers::Pool;
@@ -48,6 +51,8 @@ pub struct VaultReader {
     index: Option<Arc<dyn ChunkIndex>>,
     moves: Arc<RelocationResolver>,
     frames: Cache<(PackId, u32), Arc<Pieces>>,
+    /// Takes the place of `frames` in a remote reader.
+    remote_chunks: Cache<ChunkId, Bytes>,
     buffers: Arc<Pool<Vec<u8>>>,
     keys: Cache<PackId, Arc<PackKeys>>,
     duplicates: Arc<Duplicates>,
@@ -69,6 +74,7 @@ impl VaultReader {
             index,
             moves,
             frames: Cache::new(frames.max(FRAMES_KEPT_BYTES)),
+            remote_chunks: Cache::new(frames.max(FRAMES_KEPT_BYTES)),
             buffers: Pool::new(FRAME_BUFFER, FRAME_BUFFERS),
             keys: Cache::new(PACK_KEYS_KEPT),
             duplicates: Arc::new(Duplicates::new()),
@@ -273,6 +279,9 @@ impl VaultReader {
 
     /// Prefetches the frames of these leaves or nodes into the cache, concurrently. Errors are ignored; the later read meets them again.
     pub async fn read_ahead(&self, hints: impl IntoIterator<Item = Location>) {
+        if self.is_remote() {
+            return;
+        }
         let reads = hints.into_iter().map(|hint| async move {
             let at = match self.moves.has_moved(hint.pack) {
                 true => self.moves.resolve(hint).await?,
@@ -303,7 +312,7 @@ impl VaultReader {
         self.piece(FrameKind::Recipe, id, hint, false).await
     }
 
-    async fn piece_at(&self, kind: FrameKind, id: ChunkId, at: Location) -> Result<Bytes> {
+    pub(crate) async fn piece_at(&self, kind: FrameKind, id: ChunkId, at: Location) -> Result<Bytes> {
         let piece = self.frame(kind, at).await?.at(at.place)?;
         if kind == FrameKind::Data {
             check_chunk(&self.vault, id, &piece)?;
@@ -312,6 +321,14 @@ impl VaultReader {
     }
 
     async fn piece(&self, kind: FrameKind, id: ChunkId, hint: Location, may_find: bool) -> Result<Bytes> {
+        if let Some(source) = self.vault.piece_source() {
+            let kind = match (kind, may_find) {
+                (FrameKind::Data, _) => PieceKind::Chunk,
+                (_, true) => PieceKind::Node,
+                (_, false) => PieceKind::SameNode,
+            };
+            return Box::pin(self.remote_piece(source.as_ref(), WantedPiece { kind, id, hint })).await;
+        }
         // This pack is deleted, or soon will be.
         if self.moves.has_moved(hint.pack) {
             let moved = async { self.piece_at(kind, id, self.moves.resolve(hint).await?).await };

@@ -373,7 +373,7 @@ async fn put_pack(
 ) -> Result<StoredPack> {
     let doing = || format!("put pack {}", pack.id);
     let (length, begun) = (pack.object.len() as u64, Instant::now());
-    vault.cache_recipes(&pack).await;
+    vault.cache_recipes(&pack.name, &pack.footer, &pack.object).await;
     // The next pack can use the buffer as soon as the store has released it.
     let object = buffers.share(pack.object);
     match vault.backend.create(&pack.name, &[object]).await {
@@ -381,8 +381,9 @@ async fn put_pack(
         Err(BackendError::Exists(name)) => return Err(VaultError::Collision(name)).doing(doing),
         Err(error) => return Err(error).doing(doing),
     }
-    // Detect a store that lost or truncated an acknowledged write, before a manifest relies on it. A replica set has already read back.
-    if vault.copies().is_none() {
+    // Detect a store that lost or truncated an acknowledged write, before a manifest relies on it.
+    // A replica set or a gateway has already read back.
+    if vault.copies().is_none() && vault.piece_source().is_none() {
         let end = length - TRAILER as u64;
         let back = vault.backend.read_range(&pack.name, end..length).await.doing(doing)?;
         if back != pack.trailer.as_slice() {

@@ -13,15 +13,21 @@ use tresor_proto::tls::{Connector, Fingerprint, first_contact};
 use tresor_proto::token::{ApiToken, JoinToken};
 use tresor_proto::v1;
 use tresor_proto::v1::admin_client::AdminClient;
+use tresor_storage::backend::{BackendError, OpenStore};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::key_manager::KeyManagers;
+use tresor_vocabulary::values::TrustLevel;
 use tresor_worker::agent::{self, AgentConfig, Membership};
 use tresor_worker::backup::Effort;
+use tresor_worker::home::Stores;
 use tresor_worker::slots::{Listen, SlotsConfig};
 
+use crate::story::Story;
 use crate::world::World;
 
 pub(crate) const WORKERS: [&str; 2] = ["w1", "w2"];
+/// A source worker. In the stories that have it, it backs all items up through the other workers.
+pub(crate) const SOURCE: &str = "hv1";
 const COORDINATORS: [&str; 3] = ["c1", "c2", "c3"];
 /// The operator's host, which has no faults.
 const OPERATOR: &str = "operator";
@@ -37,6 +43,7 @@ const SMALL_CACHE_BYTES: u64 = 32 << 10;
 
 pub(crate) struct Cluster {
     pub(crate) coordinators: &'static [&'static str],
+    pub(crate) has_source: bool,
     /// Each host has a directory in it.
     folder: PathBuf,
     token: Arc<ApiToken>,
@@ -64,7 +71,7 @@ fn address(host: &str) -> String {
 
 impl Cluster {
     /// Bootstraps a cluster in a new directory.
-    pub(crate) fn found(world: &mut World, folder: PathBuf, size: usize) -> Self {
+    pub(crate) fn found(world: &mut World, folder: PathBuf, story: &Story) -> Self {
         let first = Folder::new(folder.join(COORDINATORS[0]));
         let founding = Founding {
             cluster: String::from("simulated"),
@@ -74,7 +81,13 @@ impl Cluster {
         };
         let founding = async move { process::found(&first, founding).await.unwrap() };
         let founded = world.finish(OPERATOR, Box::pin(founding));
-        Self::assemble(world, folder, size, founded.fingerprint, founded.admin.unwrap())
+        Self::assemble(
+            world,
+            folder,
+            (story.coordinators, story.has_source),
+            founded.fingerprint,
+            founded.admin.unwrap(),
+        )
     }
 
     /// Recovers this cluster in a new directory, from a file of `tresor cluster backup`.
@@ -91,14 +104,20 @@ impl Cluster {
         Self::assemble(
             world,
             folder,
-            self.coordinators.len(),
+            (self.coordinators.len(), self.has_source),
             recovered.fingerprint,
             recovered.admin,
         )
     }
 
     /// Starts the first coordinator, and has all other hosts join it.
-    fn assemble(world: &mut World, folder: PathBuf, size: usize, authority: Fingerprint, token: ApiToken) -> Self {
+    fn assemble(
+        world: &mut World,
+        folder: PathBuf,
+        (size, has_source): (usize, bool),
+        authority: Fingerprint,
+        token: ApiToken,
+    ) -> Self {
         let coordinators = &COORDINATORS[..size];
         start_coordinator(world, &folder, coordinators[0]);
         world.run_for(100);
@@ -111,6 +130,7 @@ impl Cluster {
         });
         let mut cluster = Self {
             coordinators,
+            has_source,
             folder,
             token: Arc::new(token),
             connector,
@@ -120,7 +140,7 @@ impl Cluster {
             let folder = Folder::new(cluster.folder.join(name));
             let joining = Joining {
                 addresses: addresses[..1].to_vec(),
-                token: cluster.join_token(world, "coordinator"),
+                token: cluster.join_token(world, "coordinator", None),
                 name: (*name).into(),
                 address: address(name),
             };
@@ -130,9 +150,17 @@ impl Cluster {
             );
             cluster.start(world, name);
         }
-        for name in WORKERS {
+        for name in cluster.workers() {
             let (folder, addresses) = (cluster.folder.join(name), addresses.clone());
-            let token = cluster.join_token(world, "worker");
+            let trust = (name == SOURCE).then(|| v1::Trust {
+                level: TrustLevel::Source.into(),
+                vaults: Vec::new(),
+            });
+            if trust.is_some() {
+                // The leader must first hear that all coordinators and workers know limited trust.
+                world.run_for(30_000);
+            }
+            let token = cluster.join_token(world, "worker", trust);
             let joining = async move { drop(Membership::join(&folder, addresses, &token, name).await.unwrap()) };
             world.finish(name, Box::pin(joining));
             cluster.start(world, name);
@@ -140,23 +168,31 @@ impl Cluster {
         cluster
     }
 
-    fn join_token(&mut self, world: &mut World, role: &str) -> JoinToken {
+    fn join_token(&mut self, world: &mut World, role: &str, trust: Option<v1::Trust>) -> JoinToken {
         let (idempotency_key, role) = (idempotency_key(), role.to_owned());
         let made = call!(
             self,
             world,
             create_join_token,
-            CreateJoinTokenRequest { idempotency_key, role }
+            CreateJoinTokenRequest {
+                idempotency_key,
+                role,
+                trust
+            }
         );
         made.unwrap().token.parse().unwrap()
     }
 
     pub(crate) fn hosts(&self) -> Vec<&'static str> {
-        self.coordinators.iter().copied().chain(WORKERS).collect()
+        self.coordinators.iter().copied().chain(self.workers()).collect()
+    }
+
+    pub(crate) fn workers(&self) -> Vec<&'static str> {
+        WORKERS.into_iter().chain(self.has_source.then_some(SOURCE)).collect()
     }
 
     pub(crate) fn start(&self, world: &mut World, name: &'static str) {
-        match WORKERS.contains(&name) {
+        match self.workers().contains(&name) {
             true => start_worker(world, &self.folder, name),
             false => start_coordinator(world, &self.folder, name),
         }
@@ -253,8 +289,21 @@ fn tear_cache(path: &Path) {
     }
 }
 
+/// The stores of a source worker.
+struct NoStores;
+
+impl Stores for NoStores {
+    fn open(&self, url: &str, _: bool) -> Result<OpenStore, BackendError> {
+        panic!("a source worker has opened {url}");
+    }
+}
+
 fn start_worker(world: &mut World, cluster: &Path, name: &'static str) {
-    let (folder, stores) = (cluster.join(name), Arc::new(world.stores.clone()));
+    let folder = cluster.join(name);
+    let stores: Arc<dyn Stores> = match name {
+        SOURCE => Arc::new(NoStores),
+        _ => Arc::new(world.stores.clone()),
+    };
     let working = async move {
         let membership = Membership::load(&folder).unwrap().expect("the worker has joined");
         let config = AgentConfig {

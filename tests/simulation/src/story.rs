@@ -14,6 +14,8 @@ pub(crate) struct Story {
     pub(crate) has_versioned_stores: bool,
     /// Items move between the main vault and a second one.
     pub(crate) has_second_vault: bool,
+    /// A source worker makes all backups, through gateways.
+    pub(crate) has_source: bool,
     pub(crate) steps: Vec<Step>,
 }
 
@@ -111,6 +113,8 @@ pub(crate) enum Disaster {
 type Feature = &'static [(Action, usize)];
 
 const STEPS: usize = 60;
+/// From this seed on, every third story has a source worker. Lower seeds keep the course with which they have found a fault.
+const SOURCE_SEEDS: u64 = 3_000_000;
 /// Each story has these.
 const ORDINARY_USE: Feature = &[(Action::Command(Command::Backup), 4), (Action::Hours, 1)];
 
@@ -218,6 +222,7 @@ impl Story {
             has_backup_copies: false,
             skips_reads: false,
             has_second_vault: false,
+            has_source: false,
             steps: Vec::new(),
         }
     }
@@ -241,6 +246,7 @@ impl Story {
             skips_reads: random.one_in(2),
             has_versioned_stores: actions.contains(&Action::Command(Command::LockStore)),
             has_second_vault: actions.contains(&Action::Command(Command::MoveItem)),
+            has_source: seed >= SOURCE_SEEDS && seed.is_multiple_of(3),
         };
         if random.one_in(2) {
             add_reactions(&mut story.steps, &actions, &mut random);

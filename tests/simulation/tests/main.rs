@@ -24,7 +24,7 @@ mod real_system {
         ("LastCopy", "326661 --steps 7,8,9,10,12", "KeptPointRestores"),
         (
             "Backlog",
-            "1653176 --steps 0,1,2,3,4,5,6,7,9,10,11,12,14,15,16,17",
+            "1653176 --steps 0,2,3,4,5,6,7,9,12,13,14,15,16,17,19",
             "ReplicaRestores",
         ),
         (
@@ -114,6 +114,20 @@ mod real_system {
     fn a_seed_repeats_its_trace_in_another_process() {
         for seed in seeds(4..5) {
             Build::Debug.assert_repeats(&format!("{seed} --no-ending --steps 0,1,2,3"));
+        }
+    }
+
+    #[test]
+    fn a_source_worker_backs_up_through_gateways() {
+        let (has_passed, text) = Build::Debug.play("3000000 --no-ending --steps 0,1,2,3", "");
+        assert!(has_passed && text.contains("--worker hv1"), "{text}");
+    }
+
+    #[test]
+    #[ignore = "long tier"]
+    fn long_stories_with_a_source_worker_keep_all_promises() {
+        for seed in (3_000_000..3_000_090).step_by(3) {
+            Build::Optimised.assert_passes(&seed.to_string());
         }
     }
 

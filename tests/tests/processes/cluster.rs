@@ -14,6 +14,7 @@ use tonic::transport::Channel;
 use tresor_proto::tls::{Connector, Fingerprint, Trust, first_contact};
 use tresor_proto::token::ApiToken;
 
+pub(crate) use super::place::Place;
 use super::program::{Process, Ran, command, show_log, until, until_for_good};
 
 /// Where coordinators listen: every one has an address of its own, so that the port can be the product's own and nobody else takes it in between.
@@ -24,25 +25,6 @@ const METRICS_PORT: u16 = 7423;
 const FASTER: u32 = 4;
 /// What processes log: enough to understand a failed test.
 const LOG: &str = "info,tresor_coordinator=debug,tresor_worker=debug";
-
-/// Where a node is.
-#[derive(Debug, Clone)]
-pub(crate) struct Place {
-    pub(crate) ip: String,
-    /// The network namespace that it runs in; none: ours.
-    pub(crate) namespace: Option<String>,
-}
-
-impl Place {
-    /// A loopback address that no other test that runs now has.
-    pub(crate) fn loopback(number: usize) -> Self {
-        let process = std::process::id();
-        Self {
-            ip: format!("127.{}.{}.{number}", 64 + (process >> 8) % 128, process % 256),
-            namespace: None,
-        }
-    }
-}
 
 /// How long the leader waits for workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -490,8 +472,7 @@ impl Cluster {
 
     /// Where a worker has its pages: `w1` at an address of its own, as coordinators.
     pub(crate) fn metrics_address(&self, worker: &str) -> String {
-        let number: usize = worker.trim_start_matches('w').parse().unwrap_or(99);
-        format!("{}:{METRICS_PORT}", Place::loopback(100 + number).ip)
+        format!("{}:{METRICS_PORT}", Place::of_worker(worker).ip)
     }
 
     /// Where a node is.

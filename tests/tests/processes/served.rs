@@ -18,7 +18,7 @@ pub(super) struct Served {
     /// The home of the cluster, by which its processes are known.
     home: String,
     process: Pid,
-    job: u64,
+    pub(super) job: u64,
     address: String,
     /// It was connected before anything happened.
     client: NbdClient,

@@ -26,6 +26,18 @@ fn long_a_tenant_finds_no_foreign_name() {
 
 #[test]
 #[ignore = "long tier"]
+fn long_a_move_shows_and_changes_an_items_owner() {
+    run_case("teams/owners.py", "long_move");
+}
+
+#[test]
+#[ignore = "long tier"]
+fn long_a_tenants_channel_ends_with_its_right() {
+    run_case("teams/owners.py", "long_channel");
+}
+
+#[test]
+#[ignore = "long tier"]
 fn long_people_sign_in_at_a_real_provider() {
     run_case("teams/sign_in.py", "long_vault");
 }

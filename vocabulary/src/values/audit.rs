@@ -126,6 +126,9 @@ closed_set! {
         SetLimit = "set limit",
         SetLocks = "set locks",
         SetPrices = "set prices",
+        SetTrust = "set trust",
+        SetConnection = "set connection",
+        RemoveConnection = "remove connection",
         SetQuota = "set quota",
         SetStorageClass = "set storage class",
         AcceptLoss = "accept loss",
@@ -202,6 +205,9 @@ impl AuditAction {
             | Self::RemoveWorker
             | Self::RequireApprovals
             | Self::RevokeToken
+            | Self::SetConnection
+            | Self::RemoveConnection
+            | Self::SetTrust
             | Self::SetSignIn
             | Self::SignIn
             | Self::SignOut

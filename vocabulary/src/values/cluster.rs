@@ -15,6 +15,28 @@ closed_set! {
 }
 
 closed_set! {
+    /// What a change of an item's owner does to the access of a limited role.
+    AccessChange {
+        /// The role could not read the item's points, and now it can.
+        Gains = "gains",
+        /// It can still read some or all of them.
+        Keeps = "keeps",
+        /// It can read none of them any more.
+        Loses = "loses",
+    }
+}
+
+closed_set! {
+    /// How far the cluster trusts a worker.
+    TrustLevel {
+        /// The worker opens stores itself. It may maintain vaults, and be a gateway.
+        Full = "full",
+        /// The worker only backs up and restores its own host, through gateways.
+        Source = "source",
+    }
+}
+
+closed_set! {
     /// The part of a worker's host that does not work.
     WorkerFaultKind {
         /// The disk with its data hangs, is full, or refuses writes.

@@ -45,6 +45,8 @@ closed_set! {
         SourceChanged = "source changed",
         /// Two hosts may have the VM's current disks.
         SourceDisputed = "source disputed",
+        /// A source worker says that the VM has moved to its host, and nobody has confirmed that.
+        SourceUnconfirmed = "source unconfirmed",
         StoreHasPoint = "store has point",
         StoreLost = "store lost",
         StoreTakenOver = "store taken over",
@@ -128,7 +130,7 @@ impl ConditionReason {
             Self::PointSuspect => (Point, Unknown),
             Self::SourceConfirmed => (Source, True),
             Self::SourceChanged | Self::SourceIncomplete => (Source, False),
-            Self::SourceDisputed => (Source, Unknown),
+            Self::SourceDisputed | Self::SourceUnconfirmed => (Source, Unknown),
             Self::StoreHasPoint => (Store, True),
             Self::StoreLost | Self::StoreTakenOver | Self::StoreExpires => (Store, False),
             Self::StoreUnreachable | Self::StoreSuspected | Self::StoreUnconfirmed | Self::VerifyOverdue => {

@@ -20,6 +20,7 @@ use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PointId, WorkerId};
 use tresor_vocabulary::values::{BarrierAction, BarrierStep};
 use tresor_worker_host::blocking::lock;
 use tresor_worker_pipeline::control::POINTS_MAX;
+use tresor_worker_pipeline::home::Connections;
 use tresor_worker_pipeline::limits::ShareReport;
 
 use super::failure::Failure;
@@ -67,6 +68,7 @@ pub trait Channels: Send + Sync + 'static {
 pub struct Client<C> {
     channels: C,
     current: Mutex<Current>,
+    connections: Connections,
 }
 
 struct Current {
@@ -94,6 +96,7 @@ impl<C: Channels> Client<C> {
         let client = client_of(channels.channel());
         Self {
             channels,
+            connections: Connections::default(),
             current: Mutex::new(Current {
                 client,
                 number: 0,
@@ -214,6 +217,11 @@ pub fn error_of(status: &Status) -> CallError {
 }
 
 impl<C: Channels> Client<C> {
+    fn vaults_of(&self, mut answer: v1::IndexVaultsResponse) -> Result<IndexVaults, CallError> {
+        self.connections.update(answer.connections.take());
+        wire::index_vaults(answer)
+    }
+
     async fn list_points(&self, message: v1::AgentPointsRequest) -> Result<Vec<LoggedPoint>, CallError> {
         let mut stream = self
             .call(CALL, |mut client| async move { client.points(message).await })
@@ -248,7 +256,8 @@ impl<C: Channels> Coordinator for Client<C> {
             host_ids: Some(crate::host_ids::of_this_host()),
             ..facts.clone()
         };
-        let answer = one_try!(self, CALL, register(message))?;
+        let mut answer = one_try!(self, CALL, register(message))?;
+        self.connections.reset(answer.connections.take());
         self.channels.learn(&answer.coordinators);
         wire::registered(answer)
     }
@@ -256,7 +265,9 @@ impl<C: Channels> Coordinator for Client<C> {
     async fn next_lease(&self, life: Life, free: u32, wait: Duration, files: bool) -> Result<Option<Offer>, CallError> {
         let message = wire::next_lease(life, free, wait, files);
         let deadline = wait + POLL_SLACK;
-        wire::offer(one_try!(self, deadline, next_lease(message))?)
+        let mut answer = one_try!(self, deadline, next_lease(message))?;
+        self.connections.update(answer.connections.take());
+        wire::offer(answer)
     }
 
     async fn beat(
@@ -271,9 +282,11 @@ impl<C: Channels> Coordinator for Client<C> {
         let message = v1::BeatRequest {
             apart: apart.into_iter().map(wire::detached::process).collect(),
             unfinished,
+            connections: self.connections.digest(),
             ..wire::beat(life, jiff::Timestamp::now().as_millisecond(), leases, shares, rooms)
         };
-        let answer = one_try!(self, BEAT, beat(message))?;
+        let mut answer = one_try!(self, BEAT, beat(message))?;
+        self.connections.update(answer.connections.take());
         self.channels.learn(&answer.coordinators);
         Ok(wire::beat_answer(answer))
     }
@@ -470,6 +483,20 @@ impl<C: Channels> Coordinator for Client<C> {
             .boxed())
     }
 
+    async fn source_grant(&self, message: v1::SourceGrantRequest) -> Result<v1::SourceGrantResponse, CallError> {
+        let mut answer = one_try!(self, CALL, source_grant(message))?;
+        self.connections.update(answer.connections.take());
+        Ok(answer)
+    }
+
+    fn connections(&self) -> Connections {
+        self.connections.clone()
+    }
+
+    async fn complete_for_source(&self, message: v1::CompleteRequest) -> Result<(), CallError> {
+        one_try!(self, CALL, complete(message)).map(|v1::CompleteResponse {}| ())
+    }
+
     async fn lease_of(&self, life: Life, lease: LeaseId, holder: WorkerId) -> Result<PeerLease, CallError> {
         let message = wire::lease_of(life, lease, holder);
         wire::others_lease(one_try!(self, CALL, lease_of(message))?)
@@ -480,7 +507,7 @@ impl<C: Channels> Coordinator for Client<C> {
             life: life.0.to_vec().into(),
             helps_with: None,
         };
-        wire::index_vaults(one_try!(self, CALL, index_vaults(message))?)
+        self.vaults_of(one_try!(self, CALL, index_vaults(message))?)
     }
 
     async fn helper_vaults(&self, life: Life, lease: LeaseId, holder: WorkerId) -> Result<IndexVaults, CallError> {
@@ -488,7 +515,7 @@ impl<C: Channels> Coordinator for Client<C> {
             life: life.0.to_vec().into(),
             helps_with: Some(wire::lease_of(life, lease, holder)),
         };
-        wire::index_vaults(one_try!(self, CALL, index_vaults(message))?)
+        self.vaults_of(one_try!(self, CALL, index_vaults(message))?)
     }
 
     async fn renew_slots(&self, life: Life, version: u64) -> Result<(), CallError> {

@@ -8,7 +8,9 @@
 pub mod calls;
 pub mod client;
 pub mod detached;
+pub mod dial;
 pub mod failure;
+pub mod gateway;
 mod host_ids;
 pub mod job_error;
 pub mod listener;

@@ -20,6 +20,7 @@ use tresor_vocabulary::lineage::Lineage;
 use tresor_vocabulary::storage_class::StorageClass;
 use tresor_vocabulary::values::{BarrierAction, BarrierStep};
 use tresor_worker_pipeline::control::lists::LogLists;
+use tresor_worker_pipeline::home::Connections;
 use tresor_worker_pipeline::limits::{LimitsUpdate, ShareGrants, ShareReport};
 
 use async_trait::async_trait;
@@ -75,6 +76,9 @@ pub struct WatchUpdate {
     pub vaults: u64,
     /// Workers that were removed from the cluster.
     pub removed: Vec<u64>,
+    /// `None`: the update says nothing of trust. `Some(None)`: all workers have full trust.
+    #[doc(hidden)]
+    pub limited: Option<Option<v1::LimitedWorkers>>,
     /// The limits now in effect.
     pub limits: Option<LimitsUpdate>,
 }
@@ -166,6 +170,9 @@ pub struct LeaseVault {
     /// `None` until the log has damage tables.
     #[doc(hidden)]
     pub integrity: Option<Box<v1::LeaseIntegrity>>,
+    /// Set for a source worker, which opens no store itself.
+    #[doc(hidden)]
+    pub gateways: Option<Box<v1::GatewayRoute>>,
 }
 
 /// The claimed vaults, for a worker that owns index slots.
@@ -587,6 +594,24 @@ pub trait Coordinator: Send + Sync + 'static {
 
     /// Describes a lease that another worker holds.
     async fn lease_of(&self, life: Life, lease: LeaseId, holder: WorkerId) -> Result<PeerLease, CallError>;
+
+    /// The connections of stores that the coordinators' responses have brought. By default there are none.
+    #[doc(hidden)]
+    fn connections(&self) -> Connections {
+        Connections::default()
+    }
+
+    /// Asks what a source worker may do at this gateway. By default the cluster has no source workers.
+    #[doc(hidden)]
+    async fn source_grant(&self, _: v1::SourceGrantRequest) -> Result<v1::SourceGrantResponse, CallError> {
+        Err(CallError::no_sources())
+    }
+
+    /// Reports the attempt of a source worker, whose points this gateway has checked.
+    #[doc(hidden)]
+    async fn complete_for_source(&self, _: v1::CompleteRequest) -> Result<(), CallError> {
+        Err(CallError::no_sources())
+    }
 
     /// All claimed vaults with their keys, for a worker that owns index slots.
     async fn index_vaults(&self, life: Life) -> Result<IndexVaults, CallError>;

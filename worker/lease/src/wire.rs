@@ -82,6 +82,7 @@ pub(crate) fn watch_update(message: v1::WatchUpdate) -> Result<WatchUpdate, Call
     Ok(WatchUpdate {
         slots: slots.map_err(|error| unreadable(error.to_string()))?,
         vaults: message.vaults,
+        limited: message.removed.is_some().then_some(message.limited),
         removed: message.removed.map(|removed| removed.workers).unwrap_or_default(),
         limits: message.limits.map(limits),
     })
@@ -261,6 +262,7 @@ pub fn lease_vault(message: v1::LeaseVault) -> Result<LeaseVault, String> {
         stores: store::vault_stores(message.stores)?,
         storage_classes: store::storage_classes(message.storage_classes),
         integrity: message.integrity.map(Box::new),
+        gateways: message.gateways.map(Box::new),
         locks: message
             .locks
             .into_iter()
@@ -404,6 +406,7 @@ pub fn beat(
         retried_error: lease.retried_error,
     };
     v1::BeatRequest {
+        connections: 0,
         host_ids: Some(crate::host_ids::of_this_host()),
         life: life.0.to_vec().into(),
         wall_ms,
@@ -526,6 +529,7 @@ pub fn complete(completion: &Completion) -> v1::CompleteRequest {
         outcome: Some(outcome),
         report: completion.report.clone(),
         placed: completion.placed.as_ref().map(store::placed),
+        source: 0,
     }
 }
 
@@ -739,6 +743,7 @@ mod tests {
         let answer = v1::NextLeaseResponse {
             lease: Some(message),
             look: None,
+            connections: None,
         };
         offer(answer).unwrap().unwrap()
     }
@@ -789,6 +794,7 @@ mod tests {
         let nameless = v1::NextLeaseResponse {
             lease: Some(v1::Lease { id: None, ..message() }),
             look: None,
+            connections: None,
         };
         assert!(offer(nameless).is_err());
     }

@@ -292,6 +292,7 @@ mod tests {
             place(number, url, change).store
         });
         let lease = LeaseVault {
+            gateways: None,
             locks: Default::default(),
             storage_classes: Default::default(),
             integrity: None,

@@ -8,6 +8,8 @@
 //! Several workers may then write under the same claim, each with its own index. That costs duplicates, but never data.
 //! An index is trusted as long as the packs that *it* recorded exist ([`tresor_worker_pipeline::index`]), and a new index finds the packs of all workers.
 
+mod local_index;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,38 +18,35 @@ use std::time::Duration;
 
 use futures::future::join;
 use tokio::time::Instant;
-use tracing::Instrument as _;
 use tresor_proto::damage::Damage;
 use tresor_proto::v1;
 use tresor_storage::FormatError;
 use tresor_storage::backend::{Backend, BackendError, Copies, Counters, KnownPacks, Lifecycle, Member, OpenStore};
 use tresor_storage::chunk::Profile;
-use tresor_storage::index::{ActivePackList, ChunkIndex, IndexError, Stamp};
+use tresor_storage::index::{ChunkIndex, Stamp};
 use tresor_storage::keys::{ObjectHash, OpenedKeys};
-use tresor_storage::tasks::finished;
 use tresor_storage::throttle::ThrottleChain;
-use tresor_storage::vault::claim::ListedClaim;
 use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::header::Header;
 use tresor_storage::vault::revisions::{open_with_any, read_revisions};
 use tresor_storage::vault::spares::Spare;
 use tresor_storage::vault::{Vault, VaultReader, names};
-use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{JobId, VaultId, hex};
 use tresor_vocabulary::values::TrafficTask;
 use tresor_worker_disk::unfinished::UnfinishedDisks;
-use tresor_worker_host::blocking::{alone, blocking, lock};
+use tresor_worker_host::blocking::{alone, lock};
+use tresor_worker_lease::dial::TlsDial;
+use tresor_worker_lease::gateway::Gateways;
 use tresor_worker_lease::job_error::JobError;
 use tresor_worker_lease::port::{LeaseVault, StoreSpace};
 use tresor_worker_pipeline::control::ControlError;
-use tresor_worker_pipeline::control::catalogue::is_damage;
-use tresor_worker_pipeline::control::lists::{KnownList, LogLists};
-use tresor_worker_pipeline::error::cause;
+use tresor_worker_pipeline::control::lists::LogLists;
+use tresor_worker_pipeline::files;
 use tresor_worker_pipeline::home::Stores;
-use tresor_worker_pipeline::index::{LocalIndex, OpenError, Relying};
+use tresor_worker_pipeline::index::{LocalIndex, Relying};
 use tresor_worker_pipeline::limits::Limits;
-use tresor_worker_pipeline::{files, index};
 
+pub(crate) use self::local_index::read_list;
 use super::key_loans::KeyLoans;
 use super::lease_stores::{LeaseStores, Reach};
 use super::metadata_cache::DiskCache;
@@ -61,9 +60,6 @@ const FOLDER_PATIENCE: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// How long an unused index stays open. Opening one takes a few requests and tens of milliseconds; keeping it takes a few hundred megabytes.
 const IDLE: Duration = Duration::from_secs(300);
-/// Retries for opening an index that the last job of an earlier claim has just released.
-const LOCK_TRIES: u32 = 20;
-const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
 /// The metrics of the stores that a worker opens.
 pub trait StoreMetrics: Send + Sync {
@@ -85,6 +81,8 @@ pub struct Vaults {
     metrics: Arc<dyn StoreMetrics>,
     looks: UnfinishedDiskProbe,
     cache: Arc<DiskCache>,
+    /// Set for a member of a cluster.
+    pub(crate) dial: OnceLock<TlsDial>,
 }
 
 #[derive(Default)]
@@ -121,6 +119,9 @@ pub struct JobVault {
     /// Set once the store is known to have been rolled back.
     #[doc(hidden)]
     pub distrusts_index: Arc<AtomicBool>,
+    /// Set on a source worker. The gateways then check, index and commit what it writes.
+    #[doc(hidden)]
+    pub gateways: Option<Arc<Gateways>>,
     meter: Meter,
     entry: Arc<Entry>,
 }
@@ -192,6 +193,7 @@ impl Vaults {
             metrics,
             looks: UnfinishedDiskProbe::default(),
             cache,
+            dial: OnceLock::new(),
         })
     }
 
@@ -355,19 +357,15 @@ impl Vaults {
         meter: &OnceLock<Meter>,
     ) -> Result<(JobVault, LeaseStores), JobError> {
         let entry = Arc::clone(lock(&self.entries).entry(lease.id).or_default());
+        if let Some(route) = &lease.gateways {
+            return Box::pin(self.open_through((lease, route), entry, pace, meter)).await;
+        }
         let mut places = self.places(&entry, lease).await?;
         // If the job opens the vault again, the count goes on.
         let _ = meter.set(Meter::begin(places.counters()));
         places.relay(relayed);
         places.wrap(&lease.url, |url, store| self.traffic.count(lease.id, url, task, store));
-        let mut opened = self.open_at(lease, &places, pace, Arc::clone(&entry), None).await;
-        if opened.as_ref().is_err_and(|error| Spare::may_help(error.kind()))
-            && let Some(spare) = Box::pin(Spare::if_needed(places.for_attempt(&lease.url, pace).backend.as_ref())).await
-        {
-            opened = Box::pin(self.open_at(lease, &places, pace, Arc::clone(&entry), Some(&spare)))
-                .await
-                .or(opened);
-        }
+        let opened = self.open_or_spare((lease, None), &places, pace, &entry).await;
         match opened {
             Ok(opened) => Ok((opened, places)),
             Err(error) => {
@@ -378,6 +376,45 @@ impl Vaults {
                 Err(error)
             }
         }
+    }
+
+    /// Opens the vault of a source worker. The gateways apply the limits of the stores, so only those of the job and this worker remain.
+    async fn open_through(
+        &self,
+        (lease, route): (&LeaseVault, &v1::GatewayRoute),
+        entry: Arc<Entry>,
+        pace: &(dyn Fn(&str) -> ThrottleChain + Send + Sync),
+        meter: &OnceLock<Meter>,
+    ) -> Result<(JobVault, LeaseStores), JobError> {
+        let dial = self.dial.get().ok_or(JobError::Unable("through a gateway"))?;
+        let gateways = Gateways::new(dial.clone(), route);
+        let places = LeaseStores::One(gateways.store(&lease.url));
+        let _ = meter.set(Meter::begin(places.counters()));
+        let pace = |_: &str| pace("");
+        let opened = self
+            .open_or_spare((lease, Some(&gateways)), &places, &pace, &entry)
+            .await?;
+        Ok((opened, places))
+    }
+
+    async fn open_or_spare(
+        &self,
+        vault: (&LeaseVault, Option<&Arc<Gateways>>),
+        places: &LeaseStores,
+        pace: &(dyn Fn(&str) -> ThrottleChain + Send + Sync),
+        entry: &Arc<Entry>,
+    ) -> Result<JobVault, JobError> {
+        let opened = self.open_at(vault, places, pace, Arc::clone(entry), None).await;
+        if opened.as_ref().is_err_and(|error| Spare::may_help(error.kind()))
+            && let Some(spare) = Box::pin(Spare::if_needed(
+                places.for_attempt(&vault.0.url, pace).backend.as_ref(),
+            ))
+            .await
+        {
+            let by_spare = Box::pin(self.open_at(vault, places, pace, Arc::clone(entry), Some(&spare)));
+            return by_spare.await.or(opened);
+        }
+        opened
     }
 
     /// Checks the header of a vault with several stores, without needing its key. All store requests obey the job's limits.
@@ -406,7 +443,7 @@ impl Vaults {
 
     async fn open_at(
         &self,
-        lease: &LeaseVault,
+        (lease, gateways): (&LeaseVault, Option<&Arc<Gateways>>),
         places: &LeaseStores,
         pace: &(dyn Fn(&str) -> ThrottleChain + Send + Sync),
         entry: Arc<Entry>,
@@ -469,7 +506,10 @@ impl Vaults {
         }
         let profile: Profile = header.profile.parse()?;
         let vault = objects.vault(|backend| Vault::new(lease.id, profile, backend, keys.keyring.clone()));
-        let vault = vault.with_cache(Arc::clone(&self.cache) as _);
+        let vault = match gateways {
+            Some(gateways) => vault.with_piece_source(gateways.pieces(pace(""))),
+            None => vault.with_cache(Arc::clone(&self.cache) as _),
+        };
         if spare.is_some() {
             // The job reports this, and the verify that follows repairs the originals.
             vault.note_loss("header or keys", &FormatError::Checksum("one of them").into());
@@ -484,6 +524,7 @@ impl Vaults {
             damage: Arc::clone(&lease.damage),
             lists: lease.lists.clone(),
             distrusts_index: Arc::new(lease.integrity.as_ref().is_some_and(|told| told.distrusts_index).into()),
+            gateways: gateways.cloned(),
             meter,
             entry,
         })
@@ -511,58 +552,6 @@ impl Vaults {
 
     pub fn grain_cache(&self) -> PathBuf {
         self.folder.with_file_name("grains.cache")
-    }
-
-    fn index_path(&self, vault: VaultId) -> PathBuf {
-        self.folder.join(vault.to_string())
-    }
-
-    /// Opens the vault's index under the cluster's claim, and rebuilds it from the store if it cannot be trusted.
-    /// The work continues if the job ends, so that the next job can use the result.
-    ///
-    /// Fails with [`JobError::IndexBusy`] while jobs of an earlier claim use the index.
-    pub async fn index(&self, vault: &JobVault, claim: ListedClaim) -> Result<Arc<LocalIndex>, JobError> {
-        let shared = Arc::clone(&vault.entry.index).lock_owned().await;
-        let (stamp, path) = (index::stamp(vault.vault.id, claim), self.index_path(vault.vault.id));
-        let (vault, damage, newest) = (Arc::clone(&vault.vault), Arc::clone(&vault.damage), vault.lists.newest);
-        let opening = async move {
-            let index = Box::pin(open_index(shared, &path, stamp, &vault, (&damage, newest))).await?;
-            index.follow_if_readable(&vault, newest).await;
-            Ok(index)
-        };
-        let opening = tokio::spawn(opening.in_current_span());
-        finished(opening.await).unwrap_or(Err(JobError::Worker(
-            tresor_worker_pipeline::error::WorkerError::Interrupted,
-        )))
-    }
-
-    /// The vault's index, if it is usable without a rebuild. For readers, to whom a rebuild is not worth its cost.
-    pub async fn index_if_kept(&self, vault: &JobVault, claim: ListedClaim) -> Option<Arc<LocalIndex>> {
-        // Do not wait for a rebuild.
-        let mut shared = Arc::clone(&vault.entry.index).try_lock_owned().ok()?;
-        let stamp = index::stamp(vault.vault.id, claim);
-        if let Some((_, index)) = shared.open.as_ref().filter(|(of, _)| *of == stamp) {
-            return Some(Arc::clone(index));
-        }
-        if shared.open.is_some() {
-            return None;
-        }
-        let opening = async {
-            let list = read_list(&vault.vault, vault.lists.newest).await?;
-            index::open_if_kept(&self.index_path(vault.vault.id), stamp, &vault.vault, list).await
-        };
-        match opening.await {
-            Ok(kept) => {
-                let index = Arc::new(kept?);
-                shared.open = Some((stamp, Arc::clone(&index)));
-                shared.idle_since = None;
-                Some(index)
-            }
-            Err(error) => {
-                tracing::warn!(vault = %vault.vault.id, %error, "could not open the index, so this job does not use it");
-                None
-            }
-        }
     }
 
     pub fn close_idle(&self, now: Instant) {
@@ -626,61 +615,4 @@ async fn whole_header(
         Some(expected) => Err(FormatError::Mismatch("BLAKE3 hash of the header", hex(&expected), hex(&hash)).into()),
         None => Ok((header, hash)),
     }
-}
-
-async fn open_index(
-    mut shared: tokio::sync::OwnedMutexGuard<SharedIndex>,
-    path: &Path,
-    stamp: Stamp,
-    vault: &Arc<Vault>,
-    (damage, list): (&Arc<Damage>, Option<KnownList>),
-) -> Result<Arc<LocalIndex>, JobError> {
-    shared.idle_since = None;
-    if let Some((of, index)) = &shared.open {
-        if *of == stamp {
-            return Ok(Arc::clone(index));
-        }
-        if Arc::strong_count(index) > 1 {
-            return Err(JobError::IndexBusy);
-        }
-    }
-    let former = shared.open.take();
-    blocking(move || drop(former)).await;
-    let list = read_list(vault, list).await?;
-    let mut tries = 0;
-    loop {
-        tries += 1;
-        match index::open(path, stamp, vault, (damage, list.clone()), None, &mut |_| {}).await {
-            Ok((index, state)) => {
-                tracing::debug!(vault = %vault.id, ?state, "opened the index");
-                let index = Arc::new(index);
-                shared.open = Some((stamp, Arc::clone(&index)));
-                return Ok(index);
-            }
-            // A call of a finished job may hold the lock a little longer.
-            Err(error) if is_locked(&error) && tries < LOCK_TRIES => tokio::time::sleep(LOCK_PAUSE).await,
-            Err(error) if is_locked(&error) => return Err(JobError::IndexBusy),
-            Err(error) => return Err(error.into()),
-        }
-    }
-}
-
-/// Reads the pack list for an index. If it is lost or unreachable, the index answers `new` to sessions that know of that list.
-pub(crate) async fn read_list(
-    vault: &Vault,
-    list: Option<KnownList>,
-) -> tresor_storage::Result<Option<Arc<ActivePackList>>> {
-    let Some(list) = list else { return Ok(None) };
-    match list.read(vault).await {
-        Ok(list) => Ok(Some(list)),
-        Err(error) if is_damage(&error) || error.is_unseen() => {
-            tracing::error!(vault = %vault.id, error = chain(&error), "cannot read the newest list of packs, so known chunks are stored again");
-            Ok(None)
-        }
-        Err(error) => Err(error),
-    }
-}
-
-fn is_locked(error: &OpenError) -> bool {
-    matches!(error, OpenError::Storage(error) if matches!(cause(error), tresor_storage::Error::Index(IndexError::Locked)))
 }

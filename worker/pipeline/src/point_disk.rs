@@ -22,6 +22,8 @@ pub use tresor_worker_nbd::server::{Piece, Stretch};
 const LEAVES_KEPT: usize = 256;
 /// Leaves or chunks of one read that are fetched at once.
 const IN_FLIGHT: usize = 16;
+/// The chunks of one request to a gateway; at most 4 MiB.
+const REMOTE_CHUNKS: usize = 32;
 
 /// A disk of a recovery point. All returned data is verified by authentication tag and chunk id.
 pub struct PointDisk {
@@ -185,6 +187,20 @@ impl PointDisk {
     pub async fn fetch(&self, range: Range<u64>) -> Result<()> {
         let range = range.start..range.end.min(self.size());
         let parts = self.parts(range).await?;
+        if self.reader.is_remote() {
+            let chunks = Vec::from_iter(
+                parts
+                    .iter()
+                    .filter_map(|part| part.chunk)
+                    .map(|chunk| (chunk.id, chunk.hint)),
+            );
+            let fetches = Vec::from_iter(
+                chunks
+                    .chunks(REMOTE_CHUNKS)
+                    .map(|batch| self.reader.prefetch_remote(batch)),
+            );
+            return stream::iter(fetches).buffer_unordered(IN_FLIGHT).try_collect().await;
+        }
         let mut seen = BTreeSet::new();
         let hints = parts.iter().filter_map(|part| part.chunk).map(|chunk| chunk.hint);
         let frames = hints.filter(|at| seen.insert((at.pack, at.frame_offset)));

@@ -8,53 +8,38 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use futures::future::{join_all, try_join4};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tresor_proto::damage::Damage;
 use tresor_proto::v1;
-use tresor_proto::v1::report_store_request::Finding;
-use tresor_storage::backend::BackendError;
-use tresor_storage::catalogue::CatalogueId;
-use tresor_storage::ids::PackId;
 use tresor_storage::manifest::ManifestDisk;
-use tresor_storage::vault::claim::ListedClaim;
-use tresor_storage::vault::spares::lists_revision_since;
-use tresor_storage::vault::{Vault, names};
+use tresor_storage::vault::Vault;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{PointId, SessionId};
-use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker_lease::gateway::Gateways;
 use tresor_worker_peers::slots::{IndexUse, Routed};
-use tresor_worker_pipeline::control::catalogue::list_unsorted;
-use tresor_worker_pipeline::control::lists::{LogLists, was_let_go};
-use tresor_worker_pipeline::control::stores::{check_all_claims, is_there, set_back};
 use tresor_worker_pipeline::control::{Commit, Control, ControlError, OpenSession, Session};
 
-use super::calls::{CallRetryPolicy, repeat};
+use super::calls::{CallRetryPolicy, RetriedResult, repeat};
 use super::port::{CallError, Completion, Coordinator, LeaseId, Outcome, PointMade};
 use super::progress::{Activity, Stage, Stop};
+use super::store_checks::StoreChecks;
 use super::vaults::Meter;
-use super::wire::millis;
+use super::wire::{self, millis};
+
+/// Who checks the vault's stores for an attempt.
+pub(super) enum StoreGuard {
+    Own(Box<StoreChecks>),
+    /// The gateways of a source worker also commit its points.
+    Gateways(Arc<Gateways>),
+}
 
 pub(crate) struct LeaseControl {
     pub(super) coordinator: Arc<dyn Coordinator>,
     pub(super) vault: Arc<Vault>,
-    /// The name of the key revision that has opened the vault.
-    pub(super) key_revision: String,
-    pub(super) claim: ListedClaim,
+    pub(super) guard: StoreGuard,
     pub(super) lease: LeaseId,
-    pub(super) reports: super::store_reports::StoreReports,
-    /// The known damage, according to the lease.
-    pub(super) damage: Arc<Damage>,
     pub(super) session: Session,
-    /// The vault's pack lists as the log knew them when it granted the lease.
-    pub(super) lists: LogLists,
-    /// The newest pack of each store of a replicated vault, according to the log.
-    pub(super) newest: Vec<(u16, PackId)>,
-    /// The manifest of the vault's newest point, according to the log.
-    pub(super) newest_manifest: Option<String>,
-    pub(super) distrusts_index: Arc<AtomicBool>,
     pub(super) allows_rewrites: bool,
     pub(super) pins: Vec<PointId>,
     pub(super) findings: u64,
@@ -74,133 +59,22 @@ pub(crate) struct LeaseControl {
 }
 
 impl LeaseControl {
-    pub(super) async fn check_claim(&self) -> Result<(), ControlError> {
-        check_all_claims(&self.vault, self.claim).await
-    }
-
-    /// ◆ A log that was rolled back reuses lease numbers. Then one of our catalogues is newer than this lease, or the log lacks one of our pack
-    /// lists. In both cases the attempt writes nothing. A catalogue that another lease wrote after this one was granted looks the same, but the
-    /// next attempt gets a higher number.
-    ///
-    /// Call this once, when the attempt begins, because later objects normally come from later leases. The claims are checked concurrently,
-    /// because the store may have high latency.
+    /// Checks the vault when the attempt begins. Call this once.
     pub(crate) async fn check_log(&self) -> Result<(), ControlError> {
-        let session = self.session.session;
-        let catalogues = async {
-            let (listed, _) = list_unsorted(&self.vault).await?;
-            self.check_catalogues(&listed)
-        };
-        let lists = self.lists.check(&self.vault, self.claim.cluster, session);
-        let lost = async { Ok(self.lost_witness().await) };
-        let ((), (), (), lost) = try_join4(catalogues, lists, self.check_claim(), lost).await?;
-        let lost_pack = self.check_stores().await?;
-        Box::pin(self.leave_stores_without_keys()).await?;
-        // The pack stays lost until the store gets a newer one, so it is reported once.
-        let lost_pack = lost_pack.filter(|_| holds(Rule::Witness) && !self.distrusts_index.load(Ordering::Relaxed));
-        if let Some(object) = lost.or(lost_pack.map(names::pack)) {
-            self.distrusts_index.store(true, Ordering::Relaxed);
-            // ◆ This attempt's point will be the next witness, so the log must know first.
-            let told = self.reports.send(&self.reports.url, Finding::RolledBack(object)).await;
-            told.map_err(|error| ControlError::Unanswered(error.to_string()))?;
+        match &self.guard {
+            StoreGuard::Own(checks) => checks.check_log().await?,
+            StoreGuard::Gateways(gateways) => drop(gateways.begin().await.map_err(of_call)?),
         }
         self.has_claim.store(true, Ordering::Relaxed);
         Ok(())
     }
 
-    /// ◆ Looks for the newest manifest and the newest pack list. A vault without them was rolled back, and its index names packs that are gone.
-    async fn lost_witness(&self) -> Option<String> {
-        let manifest = self.newest_manifest.clone().filter(|_| holds(Rule::Witness))?;
-        // A lost list stays lost until the next one, so it is reported once.
-        let list = self
-            .lists
-            .newest
-            .filter(|list| list.counted > 0 && !self.distrusts_index.load(Ordering::Relaxed));
-        let store = self.vault.backend.as_ref();
-        let look = |name: String| async move {
-            // One answer proves nothing. An outage fails the attempt's other requests.
-            for _ in 0..2 {
-                if is_there(store, &name).await.unwrap_or(true) {
-                    return None;
-                }
-            }
-            Some(name)
-        };
-        let witnesses = [Some(manifest), list.map(|list| names::list(list.id))];
-        join_all(Vec::from_iter(witnesses.into_iter().flatten().map(look)))
-            .await
-            .into_iter()
-            .flatten()
-            .next()
-    }
-
-    fn check_catalogues(&self, listed: &[CatalogueId]) -> Result<(), ControlError> {
-        let ours = listed.iter().filter(|id| id.cluster == self.claim.cluster);
-        let session = self.session.session;
-        if let Some(later) = ours.max_by_key(|id| id.index).filter(|id| id.index > session.0) {
-            return Err(ControlError::OldLog {
-                there: later.object_name(),
-                ours: session,
-            });
+    async fn check_claim(&self) -> Result<(), ControlError> {
+        match &self.guard {
+            StoreGuard::Own(checks) => checks.check_claim().await,
+            // A gateway checks the claims before it stores or commits anything.
+            StoreGuard::Gateways(_) => Ok(()),
         }
-        Ok(())
-    }
-
-    /// ◆ Checks that each store still has its newest known pack. A store that was rolled back lacks more than that pack, so nothing in it counts
-    /// as complete. The next attempt then writes to the other stores.
-    ///
-    /// ◆ If no other store is in sync, the attempt goes on, and this returns the lost pack. The index then names other lost packs, too.
-    async fn check_stores(&self) -> Result<Option<PackId>, ControlError> {
-        let Some(copies) = self.vault.copies().filter(|_| holds(Rule::Newest)) else {
-            return Ok(None);
-        };
-        let mut lost = None;
-        for (store, pack) in set_back(copies, &self.newest).await {
-            let Some(member) = copies.member(store) else { continue };
-            let there = self.vault.in_store(Arc::clone(&member.backend));
-            if was_let_go(&self.vault, &there, self.lists.newest, pack).await? {
-                continue;
-            }
-            let error = ControlError::SetBack { store, pack };
-            let (why, nowhere) = (error.to_string(), Damage::default());
-            let told = repeat(
-                "report a store that was set back",
-                CallRetryPolicy::WORKING,
-                &self.give_up,
-                || self.coordinator.doubt_store(self.lease, store, &why, &nowhere),
-            );
-            match told.await.result {
-                Ok(()) => return Err(error),
-                // No other store is in sync, so this one is the best available.
-                Err(CallError::Refused { why, .. }) => {
-                    tracing::error!(%error, why, "going on with this store");
-                    lost = Some(pack);
-                }
-                Err(error) => return Err(ControlError::Unanswered(error.to_string())),
-            }
-        }
-        Ok(lost)
-    }
-
-    /// ◆ After a change of keys that has missed a store, that store could not open what this attempt encrypts. A copy job brings keys and data.
-    async fn leave_stores_without_keys(&self) -> Result<(), ControlError> {
-        // Every revision has the first generation.
-        let Some(copies) = self.vault.copies().filter(|_| self.vault.keyring.generations.len() > 1) else {
-            return Ok(());
-        };
-        let name = &self.key_revision;
-        let answers = copies.each(|member| async move {
-            let store = member.backend.as_ref();
-            Ok(is_there(store, name).await? || lists_revision_since(store, name).await?)
-        });
-        let lacking = Vec::from_iter(answers.await.into_iter().filter(|(_, has_keys)| !has_keys));
-        if lacking.is_empty() {
-            return Ok(());
-        }
-        for (store, _) in lacking {
-            copies.leave(store, &BackendError::NotFound(name.clone()).into());
-        }
-        // If too few stores remain, the attempt must fail before it freezes a guest.
-        self.check_claim().await
     }
 
     /// Builds the report on a point whose manifest is written.
@@ -240,10 +114,9 @@ impl LeaseControl {
     ) -> Result<(), ControlError> {
         // If a new owner's listing missed the manifest, this listing sees the new owner's claim.
         self.check_claim().await.map_err(left)?;
-        self.reports.flush(Some(&self.vault)).await;
-        self.reports
-            .refuse_archived(&self.vault, &self.meter, &self.damage)
-            .await?;
+        if let StoreGuard::Own(checks) = &self.guard {
+            checks.report_findings().await?;
+        }
         let completion = Completion {
             id: self.lease,
             session: self.session.session,
@@ -264,10 +137,7 @@ impl LeaseControl {
     }
 
     async fn complete(&self, completion: &Completion, point: PointId) -> Result<(), ControlError> {
-        let answer = repeat("complete", CallRetryPolicy::ENDLESS, &self.give_up, || {
-            self.coordinator.complete(completion)
-        })
-        .await;
+        let answer = self.send(completion).await;
         let error = match answer.result {
             Ok(()) => return Ok(()),
             Err(error) if answer.was_unclear => match error {
@@ -292,10 +162,24 @@ impl LeaseControl {
         // The new owner's next backup of the item reports the missing parent, and makes a full point that does not refer to it.
         // Never deleting would leave a refused point that every later owner adopts.
         self.check_claim().await.map_err(left)?;
-        Err(match error {
-            CallError::Refused { kind, why, hint } => ControlError::Refused { kind, why, hint },
-            CallError::Moved(why) => ControlError::Moved(why),
-            CallError::Unanswered(why) | CallError::Unreadable(why) => ControlError::Unanswered(why),
+        Err(of_call(error))
+    }
+
+    async fn send(&self, completion: &Completion) -> RetriedResult<()> {
+        let StoreGuard::Gateways(gateways) = &self.guard else {
+            let complete = || self.coordinator.complete(completion);
+            return repeat("complete", CallRetryPolicy::ENDLESS, &self.give_up, complete).await;
+        };
+        let message = wire::complete(completion);
+        let answer = self
+            .give_up
+            .run_until_cancelled(Box::pin(gateways.commit(&message)))
+            .await;
+        answer.unwrap_or_else(|| RetriedResult {
+            result: Err(CallError::Unanswered(String::from(
+                "nobody waits for the answer any more",
+            ))),
+            was_unclear: true,
         })
     }
 
@@ -308,6 +192,14 @@ impl LeaseControl {
             Ok(found) => Ok(found.iter().any(|logged| logged.point == point)),
             Err(error) => Err(ControlError::Unanswered(error.to_string())),
         }
+    }
+}
+
+pub(super) fn of_call(error: CallError) -> ControlError {
+    match error {
+        CallError::Refused { kind, why, hint } => ControlError::Refused { kind, why, hint },
+        CallError::Moved(why) => ControlError::Moved(why),
+        CallError::Unanswered(why) | CallError::Unreadable(why) => ControlError::Unanswered(why),
     }
 }
 

@@ -17,7 +17,7 @@ use super::store_reports::StoreReports;
 const CONFIRMATION_MAX: Duration = Duration::from_secs(10);
 
 pub(super) async fn send(job: &Job) {
-    if let Some(vault) = job.opened.get() {
+    if let Some(vault) = job.opened.get().filter(|_| !job.is_source()) {
         send_of(job, &job.lease.vault, vault).await;
     }
 }

@@ -68,6 +68,14 @@ impl WorkerChecks {
             self.stores(targets.stores),
         )
         .await;
+        let stores = match (targets.is_source, targets.peers.is_empty()) {
+            (false, _) => stores,
+            (true, false) => vec![Check::Stores.ok("it is a source worker, and reaches its stores through gateways")],
+            (true, true) => vec![Check::Stores.failed(
+                "it is a source worker, and no gateway is online",
+                "start a worker with full trust that reaches the stores",
+            )],
+        };
         let faults = targets.faults.iter().map(|fault| {
             Check::Conditions.failed(
                 format!(

@@ -80,6 +80,10 @@ impl HostProber {
             return;
         }
         let (asks, plan) = match (look.restore, look.vault) {
+            _ if look.connection.is_some() => (
+                super::connections::test(look.connection.unwrap_or_default()).await,
+                None,
+            ),
             (Some(restore), Some(vault)) => match self.plan_in_time(restore, vault, starts_now).await {
                 Ok(plan) => (None, Some(plan)),
                 Err(failure) => (Some(failure), None),

@@ -13,8 +13,8 @@ use tresor_proto::v1::report_store_request::Finding;
 use tresor_storage::backend::{AttemptPlacement, Copies, OpenStore};
 use tresor_storage::ids::ClusterId;
 use tresor_storage::index::ChunkIndex;
+use tresor_storage::vault::Vault;
 use tresor_storage::vault::claim::ListedClaim;
-use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
@@ -32,7 +32,7 @@ use tresor_worker_pipeline::error::WorkerError;
 
 use super::attempt_client::AttemptClient;
 use super::calls::{CallRetryPolicy, repeat};
-use super::control::LeaseControl;
+use super::control::{LeaseControl, StoreGuard};
 use super::damage_reports;
 use super::failure::Failure;
 use super::hints::failure_of;
@@ -42,6 +42,7 @@ use super::port::store::LeaseStoreState;
 use super::port::store::{StoreTask, StoreWork};
 use super::port::{CallError, Completion, Coordinator, Lease, Life, Work};
 use super::progress::{Activity, Stage, Stop, StopCause};
+use super::store_checks::StoreChecks;
 use super::store_reports::StoreReports;
 use super::vaults::{JobVault, Meter, Vaults};
 use super::wire::millis;
@@ -174,15 +175,44 @@ impl Job {
 
     /// The shared index of the lease's vault for this session, if workers share one.
     pub(crate) async fn routed(&self, vault: &JobVault, claim: ListedClaim) -> Result<Option<Routed>, JobError> {
-        match &self.slots {
+        match self.slots.as_ref().filter(|_| !self.is_source()) {
             None => Ok(None),
             Some(slots) => self.unless_stopped(slots.routed(vault.vault.id, claim.cluster)).await,
         }
     }
 
+    /// Whether this worker reaches the vault through gateways. They then report on its stores.
+    pub(crate) fn is_source(&self) -> bool {
+        self.lease.vault.gateways.is_some()
+    }
+
+    /// The id for a new point of an item.
+    pub(crate) fn new_point(&self, item: ItemId) -> PointId {
+        match self.lease.vault.claim.filter(|_| self.is_source()) {
+            Some(claim) => tresor_proto::gateway::point_id(claim.cluster.0, self.lease.session, item),
+            None => PointId::random(),
+        }
+    }
+
+    /// The index of a backup. `routed` is the result of [`Self::routed`].
+    pub(crate) async fn index_for_writing(
+        &self,
+        (vault, claim): (&JobVault, ListedClaim),
+        routed: Option<&Routed>,
+    ) -> Result<Arc<dyn ChunkIndex>, JobError> {
+        Ok(match (&vault.gateways, routed) {
+            (Some(gateways), _) => gateways.index(),
+            (None, Some(routed)) => Arc::new(routed.clone()),
+            (None, None) => self.vaults.index(vault, claim).await?,
+        })
+    }
+
     /// The index in which readers find pieces when the hints fail. Without one, readers use the hints alone.
     /// If only unreachable workers may know a piece's location, readers wait up to `patience` for new slot owners.
     pub(crate) async fn index_for_reading(&self, vault: &JobVault, patience: Duration) -> Option<Arc<dyn ChunkIndex>> {
+        if self.is_source() {
+            return None;
+        }
         let source = self
             .lease
             .source
@@ -269,30 +299,21 @@ impl Job {
         pins: Vec<PointId>,
         routed: Option<Routed>,
     ) -> Arc<LeaseControl> {
-        let stores = self.lease.vault.stores.iter();
-        let newest = stores.filter_map(|store| Some((store.number, store.last?)));
+        let lease = &self.lease;
+        let checks = || StoreChecks::new((&lease.vault, vault), claim, (lease.id, lease.session), self.reports());
         Arc::new(LeaseControl {
             coordinator: Arc::clone(&self.coordinator),
             vault: Arc::clone(&vault.vault),
-            key_revision: vault.keys.revision.object_name(),
-            claim,
-            lease: self.lease.id,
+            guard: match &vault.gateways {
+                Some(gateways) => StoreGuard::Gateways(Arc::clone(gateways)),
+                None => StoreGuard::Own(Box::new(checks())),
+            },
+            lease: lease.id,
             session: Session {
                 cluster: claim.cluster,
-                session: self.lease.session,
-                start_epoch: self.lease.start_epoch,
+                session: lease.session,
+                start_epoch: lease.start_epoch,
             },
-            lists: vault.lists.clone(),
-            reports: self.reports(),
-            damage: Arc::clone(&vault.damage),
-            newest: newest.collect(),
-            newest_manifest: self.integrity().and_then(|told| {
-                Some(names::point(
-                    ItemId::from_slice(&told.newest_item).ok()?,
-                    PointId::from_slice(&told.newest_point).ok()?,
-                ))
-            }),
-            distrusts_index: Arc::clone(&vault.distrusts_index),
             allows_rewrites: self.integrity().is_some_and(|told| told.rewrites),
             pins,
             findings: self.lease.findings,
@@ -336,7 +357,9 @@ pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<V
         ))
     });
     // Report findings first, because a waiting client asks for the verdict as soon as the job has ended.
-    job.reports().flush(job.opened.get().map(Arc::as_ref)).await;
+    if !job.is_source() {
+        job.reports().flush(job.opened.get().map(Arc::as_ref)).await;
+    }
     // ◆ In released log versions, the end of a resync clears its store's damage, so a copy job reports afterwards.
     let is_copy = matches!(
         lease.work,
@@ -495,7 +518,10 @@ async fn missed_stores(job: &Job, failure: &Failure) -> Vec<u16> {
     let may_be_host =
         matches!(failure.kind, Kind::Retry | Kind::Missing | Kind::Denied | Kind::Invalid) && !failure.of_machine;
     // A home has no second worker that could see more.
-    let Some(claim) = vault.claim.filter(|_| may_be_host && job.slots.is_some()) else {
+    let Some(claim) = vault
+        .claim
+        .filter(|_| may_be_host && job.slots.is_some() && !job.is_source())
+    else {
         return Vec::new();
     };
     let expected = vault

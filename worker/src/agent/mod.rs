@@ -13,11 +13,13 @@
 mod attempt_client;
 mod batch_queue;
 mod config;
+mod connections;
 mod control;
 mod coordinators;
 mod damage_reports;
 mod doctor;
 pub mod error;
+mod gateway;
 mod group_backup;
 mod health;
 mod hints;
@@ -32,6 +34,7 @@ mod reporters;
 mod runner;
 mod running;
 mod start;
+mod store_checks;
 mod store_reports;
 pub(crate) mod work;
 
@@ -42,6 +45,9 @@ pub(crate) use tresor_worker_lease::job_error;
 pub(crate) use tresor_worker_lease::paths;
 pub use tresor_worker_lease::port;
 pub(crate) use tresor_worker_lease::wire;
+// A system test plays a hostile source worker with these.
+#[doc(hidden)]
+pub use tresor_worker_lease::{dial::TlsDial, gateway::Gateways};
 use tresor_worker_peers::lease_stores;
 pub(crate) use tresor_worker_peers::vaults;
 

@@ -21,8 +21,10 @@ use tresor_worker_pipeline::home::lock::{Holder, Lock};
 use tresor_worker_pipeline::limits::Limits;
 
 use super::config::{AgentConfig, PERMITS_MAX};
+use super::connections::ConnectedStores;
 use super::doctor::WorkerChecks;
 use super::error::AgentError;
+use super::gateway::GatewayService;
 use super::port::Coordinator;
 use super::runner::Agent;
 use super::vaults::Vaults;
@@ -76,7 +78,11 @@ async fn run_agent(
     let limits = Arc::new(Limits::new(Instant::now()));
     let processes = Arc::new(Processes::open(&config.folder).map_err(unusable)?);
     let metrics = Arc::clone(&config.metrics);
-    let stores = (stores, config.reach());
+    let stores = ConnectedStores {
+        own: stores,
+        connections: coordinator.connections(),
+    };
+    let stores = (Arc::new(stores) as Arc<dyn Stores>, config.reach());
     let vaults = Vaults::new(
         (&config.folder, config.metadata_cache_bytes),
         stores,
@@ -108,8 +114,12 @@ async fn run_agent(
             }));
             let labs = drills.as_ref().map(|drills| drills.labs.clone());
             let services = services.add_service(LabsServer::new(labs.unwrap_or_default()));
+            let gateway = GatewayService::new(Arc::clone(&coordinator), Arc::clone(&vaults), stop.clone());
+            let services = services.add_service(gateway.server());
             let started = Slots::start(slots, &config.folder, works, services, &mut beside, &stop).await;
-            Some(Arc::new(started.map_err(AgentError::Slots)?))
+            let started = Arc::new(started.map_err(AgentError::Slots)?);
+            beside.spawn(gateway.run(Arc::downgrade(&started)));
+            Some(started)
         }
     };
     let attached = metrics.attached(Sources {

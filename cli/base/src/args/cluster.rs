@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueHint};
+use tresor_vocabulary::values::TrustLevel;
 
 use super::common::word_of;
 use super::needs::Needs;
@@ -60,6 +61,14 @@ pub struct JoinTokenCreateArgs {
     /// How many hosts may join with the token
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub uses: u32,
+
+    /// What the worker may do. A source worker opens no store, and works only for its own host [default: full]
+    #[arg(long, value_name = "LEVEL", value_parser = TrustLevel::WORDS)]
+    pub trust: Option<String>,
+
+    /// Give the worker only the work and the key of this vault; may be repeated
+    #[arg(long, value_name = "NAME")]
+    pub only_vault: Vec<String>,
 }
 
 /// What can be done with API tokens.

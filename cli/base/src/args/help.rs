@@ -14,7 +14,10 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ),
     ("Monitor", &["status", "console", "job", "notify", "report", "audit"]),
     ("Troubleshoot", &["explain", "doctor", "support-bundle"]),
-    ("Configure", &["apply", "export", "limit", "provider", "approval"]),
+    (
+        "Configure",
+        &["apply", "export", "connection", "limit", "provider", "approval"],
+    ),
     (
         "Run hosts and clusters",
         &["setup", "node", "cluster", "coordinator", "worker"],

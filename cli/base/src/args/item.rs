@@ -31,7 +31,7 @@ pub enum ItemVerb {
         #[arg(value_name = "ITEM")]
         item: String,
     },
-    /// States which host has the current disks of a VM that is off
+    /// States which host has the current disks of a VM that is off, or confirms its move to a source worker
     ///
     /// Backups follow a running VM by themselves. They read a stopped copy on another host only if it provably has the
     /// same storage. Make sure that you name the right host: backups of outdated disks let the good points expire.
@@ -183,6 +183,18 @@ pub struct ItemMoveArgs {
     /// Its new vault
     #[arg(long, value_name = "VAULT")]
     pub to: String,
+    /// Its policy after the move; "" for none [default: its present one]
+    #[arg(long, value_name = "NAME")]
+    pub policy: Option<String>,
+    /// A label that it has after the move; may be repeated. These replace all its present labels
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
+    pub labels: Vec<(String, String)>,
+    /// Remove all its labels with the move
+    #[arg(long, conflicts_with = "labels")]
+    pub no_labels: bool,
+    /// Only show who gains or keeps access, and which protections end
+    #[arg(long)]
+    pub dry_run: bool,
     /// Do not read all copies again before the originals are removed. That saves billed reads, and misses later corruption
     #[arg(long)]
     pub skip_read: bool,

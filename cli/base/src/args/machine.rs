@@ -137,7 +137,7 @@ pub struct RuleAddArgs {
     /// Let the tenant of these VMs choose this policy; may be repeated
     #[arg(long = "offer-policy", value_name = "NAME")]
     pub offered_policies: Vec<String>,
-    /// Let that tenant add notification channels that send to this host; may be repeated
+    /// Let that tenant add notification channels that send to this host, or below this URL; may be repeated. Needs an admin
     #[arg(long = "offer-receiver", value_name = "HOST")]
     pub offered_receivers: Vec<String>,
 

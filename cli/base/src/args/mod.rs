@@ -7,6 +7,7 @@ mod audit;
 mod backup;
 mod cluster;
 mod common;
+mod connection;
 mod console;
 mod coordinator;
 mod explain;
@@ -49,6 +50,7 @@ pub use approval::*;
 pub use audit::*;
 pub use backup::*;
 pub use cluster::*;
+pub use connection::*;
 pub use console::*;
 pub use coordinator::*;
 pub use explain::*;
@@ -227,6 +229,9 @@ pub enum Verb {
     /// Vaults: named sets of backups with their keys
     #[command(subcommand, arg_required_else_help = true)]
     Vault(VaultVerb),
+    /// Connections: the endpoints and credentials with which trusted workers reach buckets
+    #[command(subcommand, arg_required_else_help = true)]
+    Connection(ConnectionVerb),
     /// Recovery points: one item at one moment
     #[command(subcommand, arg_required_else_help = true)]
     Point(PointVerb),
@@ -368,6 +373,7 @@ impl Verb {
             Self::Worker(verb) => verb.needs(),
             Self::Limit(verb) => verb.needs(),
             Self::Notify(verb) => verb.needs(),
+            Self::Connection(_) => Needs::STATE,
             Self::Report(verb) => verb.needs(),
             Self::SupportBundle(_) => Needs::STATE.vaults(VaultScope::All).or_reads(),
             Self::Approval(ApprovalVerb::Require { .. }) => Needs::STATE.founds(NodeCreation::ByTheWay),

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use tresor_vocabulary::values::TrustLevel;
 
 use super::needs::Needs;
 
@@ -26,6 +27,7 @@ pub enum WorkerVerb {
         #[arg(value_name = "NAME")]
         name: String,
     },
+    Trust(WorkerTrustArgs),
     Remove(WorkerRemoveArgs),
     /// Lists the connections of a worker for your firewalls: coordinators, other workers and stores
     Endpoints {
@@ -52,6 +54,25 @@ pub enum WorkerVerb {
     ///
     /// Its standard input is the worker's socket. It ends when the worker closes that socket, or dies.
     Lab,
+}
+
+/// Sets what a worker may do
+///
+/// A worker with full trust opens stores, and is a gateway for source workers. A source worker backs up and restores only
+/// its own host, through gateways. Its running jobs start again. Also remove the store's credentials or mount from its host.
+#[derive(Debug, Args)]
+pub struct WorkerTrustArgs {
+    /// The worker
+    #[arg(value_name = "NAME")]
+    pub name: String,
+
+    /// Its new trust
+    #[arg(value_name = "LEVEL", value_parser = TrustLevel::WORDS)]
+    pub level: String,
+
+    /// Give it only the work and the key of this vault; may be repeated [default: all vaults]
+    #[arg(long, value_name = "NAME")]
+    pub only_vault: Vec<String>,
 }
 
 /// Removes Tresor's changed block tracking (dirty bitmaps and checkpoints) from a VM or from images on this host

@@ -13,7 +13,7 @@ use tresor_storage::text::decode_whole;
 use tresor_storage::throttle::{Rates, Throttle, ThrottleChain};
 use tresor_vocabulary::durable;
 use tresor_vocabulary::lock::StoreTime;
-use tresor_worker::home::Stores;
+use tresor_worker::home::{Connections, Stores};
 use tresor_worker::path_guard::{self, Write};
 use url::Url;
 use zeroize::Zeroizing;
@@ -77,6 +77,15 @@ pub struct StoreTable {
     /// How often to retry a request after a transient error, 0 to 20. By default, as often as four minutes allow.
     #[serde(skip_serializing_if = "Option::is_none")]
     retries_max: Option<u32>,
+    /// S3: the server-side encryption that the bucket demands: "AES256", "aws:kms" or "aws:kms:dsse".
+    #[serde(skip_serializing_if = "Option::is_none")]
+    server_side_encryption: Option<String>,
+    /// S3: the KMS key of that encryption.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kms_key_id: Option<String>,
+    /// Uses this table on a worker even if the cluster has a connection for the store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prefer_local: Option<bool>,
     /// Reads a versioned bucket as it was at this time, and writes nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     as_of: Option<String>,
@@ -173,6 +182,8 @@ impl StoreTable {
             skip_signature: self.skip_signature.unwrap_or_default(),
             virtual_hosted: self.virtual_hosted.unwrap_or_default(),
             overwrites: self.create_only == Some(false),
+            server_side_encryption: self.server_side_encryption.clone(),
+            kms_key_id: self.kms_key_id.clone(),
             ..StoreConfig::default()
         };
         if let Some(path) = &self.ca_certificates_file {
@@ -266,10 +277,21 @@ impl StoreTables {
 
 impl Stores for StoreTables {
     fn open(&self, url: &str, create: bool) -> Result<OpenStore, BackendError> {
+        self.open_connected(url, create, &Connections::default())
+    }
+
+    fn open_connected(&self, url: &str, create: bool, connections: &Connections) -> Result<OpenStore, BackendError> {
         let (table, home) = (self.of(url).cloned().unwrap_or_default(), self.home.clone());
         let files = table.files(url, &home, std::env::var_os);
-        let read = move || table.open(&home).map_err(|error| error.chain());
-        let renewal = Renewal::new(files, read.clone());
+        let connections = Some(connections).filter(|_| table.prefer_local != Some(true));
+        let connections = connections.cloned().unwrap_or_default();
+        let (of_cluster, place) = (connections.clone(), url.to_owned());
+        let read = move || match of_cluster.config(&place) {
+            // `as_of` is not part of a connection: it belongs to a recovery on this host.
+            Some(config) => table.as_of().map(|as_of| StoreConfig { as_of, ..config }),
+            None => table.open(&home).map_err(|error| error.chain()),
+        };
+        let renewal = connections.watched(url, Renewal::new(files, read.clone()));
         let mut config = read().map_err(|why| BackendError::Configuration(url.to_owned(), why))?;
         config.renewal = Some(renewal);
         config.create_root |= create;

@@ -1,26 +1,24 @@
 //! `tresor item …`.
 
 mod many;
+mod moving;
 mod output;
 mod protect;
 
 use serde::Serialize;
 use tresor_cli_base::app::App;
-use tresor_cli_base::args::{ItemListArgs, ItemMoveArgs, ItemRenameArgs, ItemUnprotectArgs, ItemVerb};
+use tresor_cli_base::args::{ItemListArgs, ItemRenameArgs, ItemUnprotectArgs, ItemVerb};
 use tresor_cli_base::cluster::ListedRows;
 use tresor_cli_base::confirm::confirm;
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{
-    GetItemRequest, ItemSpec, ListItemsRequest, LocateItemRequest, StartItemMoveRequest, UnprotectItemRequest,
-    UpdateItemRequest, Vault,
+    GetItemRequest, ItemSpec, ListItemsRequest, LocateItemRequest, UnprotectItemRequest, UpdateItemRequest,
 };
 use tresor_vocabulary::human;
-use tresor_vocabulary::storage_class::StorageClass;
 
 use super::machine;
 use super::output::note_more;
-use crate::job::{Finished, finish};
 use output::{ItemOutput, table};
 
 pub use protect::check;
@@ -37,7 +35,7 @@ pub async fn run(app: &App, verb: ItemVerb) -> Result<Answer, CliError> {
         ItemVerb::List(args) => list(app, args).await,
         ItemVerb::Show { item } => show(app, item).await,
         ItemVerb::Rename(args) => rename(app, args).await,
-        ItemVerb::Move(args) => Box::pin(move_to_vault(app, args)).await,
+        ItemVerb::Move(args) => Box::pin(moving::run(app, args)).await,
         ItemVerb::Unprotect(args) => unprotect(app, args).await,
         ItemVerb::Each(args) => Box::pin(many::run(app, args)).await,
         ItemVerb::Accept { item } => {
@@ -139,82 +137,6 @@ async fn rename(app: &App, args: ItemRenameArgs) -> Result<Answer, CliError> {
     Ok(app.screen.answer(&shown, || {
         human::plain(&format!("renamed item {item} to {}", shown.item))
     }))
-}
-
-async fn move_to_vault(app: &App, args: ItemMoveArgs) -> Result<Answer, CliError> {
-    let cluster = app.need_cluster("item move")?;
-    app.refuse(args.detach.detach && app.is_node_brief(), "--detach")?;
-    let doing = || format!("could not move item {}", args.item);
-    let get = |name: String, vault: String| cluster.get_item(GetItemRequest { name, vault });
-    let item = get(args.item.clone(), app.cluster_vault(None)).await.doing(doing)?;
-    let from = item.spec.unwrap_or_default().vault;
-    // The request below reports an unknown vault.
-    if let (Ok(source), Ok(target)) = (cluster.get_vault(&from).await, cluster.get_vault(&args.to).await) {
-        for line in move_warnings(&source, &target, args.skip_read) {
-            app.screen.say(&human::plain(&line));
-        }
-    }
-    let question = format!(
-        "This copies the points of {} into vault {}, and then removes them from vault {from}. Continue?",
-        args.item, args.to
-    );
-    confirm(&app.screen, args.yes, &human::plain(&question))?;
-    let request = StartItemMoveRequest {
-        name: item.id,
-        to_vault: args.to.clone(),
-        skip_read: args.skip_read,
-        ..Default::default()
-    };
-    let job = cluster.start_item_move(request).await.doing(doing)?;
-    let job = match finish(app, &cluster, job, args.detach.detach).await.doing(doing)? {
-        Finished::Detached(answer) => return Ok(answer),
-        Finished::Done(job) => *job,
-    };
-
-    let moved = get(job.item_id, String::new()).await?;
-    if let Some(left) = moved.copies.iter().find(|copies| copies.vault == from) {
-        let points = human::many(left.points as usize, "point");
-        app.screen.say(&format!(
-            "warning: vault {from} keeps {points} of the item, because a move removes no held, locked or damaged point"
-        ));
-    }
-    let points = human::many(moved.points as usize, "verified point");
-    let shown = ItemOutput::from(moved);
-    Ok(app.screen.answer(&shown, || {
-        human::plain(&format!(
-            "moved {} into vault {}, with {points}; the originals in vault {from} are soft-deleted",
-            shown.item, shown.vault
-        ))
-    }))
-}
-
-/// The protections that a move ends, and the reads that it may be billed for.
-fn move_warnings(source: &Vault, target: &Vault, skips_read: bool) -> Vec<String> {
-    let has_locks = |vault: &Vault| vault.locks.iter().any(|store| store.period_seconds > 0);
-    let (from, to, mut lines) = (&source.name, &target.name, Vec::new());
-    // A limited role does not see the stores of a shared vault.
-    if target.url.is_empty() {
-        return lines;
-    }
-    if has_locks(source) && !has_locks(target) {
-        lines.push(format!(
-            "warning: vault {from} has object locks, and vault {to} has none"
-        ));
-    }
-    if source.stores.len() > target.stores.len() {
-        lines.push(format!(
-            "warning: vault {from} has {} stores, and vault {to} has only {}",
-            source.stores.len(),
-            target.stores.len().max(1)
-        ));
-    }
-    if !skips_read && StorageClass::is_offered_by(&target.url) {
-        lines.push(format!(
-            "this reads the copies back from {} twice, which its provider may bill; --skip-read waives the second read",
-            human::url(&target.url)
-        ));
-    }
-    lines
 }
 
 async fn unprotect(app: &App, args: ItemUnprotectArgs) -> Result<Answer, CliError> {

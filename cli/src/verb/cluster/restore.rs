@@ -94,7 +94,7 @@ pub(super) async fn restore(app: &App, args: ClusterRestoreArgs) -> Result<Answe
         args.yes,
         "The recovered cluster takes the vaults over, and nobody else can write to them any more. Is the old cluster lost?",
     )?;
-    begin_again(app, RESTORING, remains, args.refound).await
+    Box::pin(begin_again(app, RESTORING, remains, args.refound)).await
 }
 
 pub(super) async fn recover(app: &App, args: ClusterRecoverArgs) -> Result<Answer, CliError> {
@@ -120,7 +120,7 @@ pub(super) async fn recover(app: &App, args: ClusterRecoverArgs) -> Result<Answe
         waiting(RECOVERING, move || SalvagedState::of_folder(&folder)).await?,
     )?;
     app.screen.note(&told(&remains.inventory()));
-    begin_again(app, RECOVERING, remains, args.refound).await
+    Box::pin(begin_again(app, RECOVERING, remains, args.refound)).await
 }
 
 /// Gives the recovered cluster the secret of `--recovery-kit`, because the vault's key manager may be lost, too.

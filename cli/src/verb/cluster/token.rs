@@ -10,7 +10,7 @@ use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, CreateApiTokenRequest, CreateJoinTokenRequest, ListTokensRequest, NewToken};
 use tresor_vocabulary::human::{self, Table};
-use tresor_vocabulary::values::TokenKind;
+use tresor_vocabulary::values::{TokenKind, TrustLevel};
 
 use crate::verb::output::some;
 
@@ -56,6 +56,9 @@ struct TokenOutput {
     /// None if the coordinators have an earlier version.
     #[serde(flatten)]
     scope: Option<serde_json::Value>,
+    /// Only the join tokens of workers have this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    trust: Option<v1::Trust>,
     #[serde(skip)]
     limits: String,
 }
@@ -73,26 +76,37 @@ impl From<v1::Token> for TokenOutput {
             uses_left: token.uses_left,
             revoked: token.revoked,
             scope: token.scope.as_ref().map(crate::verb::sign_in::scope_json),
+            trust: token.trust,
             limits,
         }
     }
 }
 
 pub(super) async fn create_join(app: &App, args: JoinTokenCreateArgs) -> Result<Answer, CliError> {
+    let trust = (args.trust.is_some() || !args.only_vault.is_empty()).then(|| v1::Trust {
+        level: args.trust.unwrap_or_else(|| TrustLevel::Full.into()),
+        vaults: args.only_vault,
+    });
+    let is_limited = trust.as_ref().is_some_and(v1::Trust::is_limited);
     let request = CreateJoinTokenRequest {
         role: args.role,
         valid: args.valid,
         uses: args.uses,
+        trust,
         ..Default::default()
     };
-    let made = app
-        .need_cluster("cluster join-token create")?
-        .create_join_token(request)
-        .await;
-    Ok(made_token(
-        app,
-        made.doing(|| String::from("could not make a join token"))?,
-    ))
+    let cluster = app.need_cluster("cluster join-token create")?;
+    let made = cluster.create_join_token(request).await;
+    let made = made.doing(|| String::from("could not make a join token"))?;
+    // ◆ An older coordinator has ignored the trust. Nobody has seen its token yet.
+    if is_limited && made.trust.is_none() {
+        cluster.revoke_token(&made.id).await?;
+        return Err(CliError::usage_hint(
+            "this cluster cannot limit the trust of workers",
+            "upgrade its coordinators",
+        ));
+    }
+    Ok(made_token(app, made))
 }
 
 pub(super) async fn create_api(app: &App, args: ApiTokenCreateArgs) -> Result<Answer, CliError> {
@@ -168,7 +182,10 @@ fn table(tokens: &[TokenOutput], kind: &Kind) -> String {
     for token in tokens {
         let state = match (token.revoked, TokenKind::of(&token.kind)) {
             (true, _) => String::from("revoked"),
-            (false, Some(TokenKind::Join)) => format!("{} uses left", token.uses_left),
+            (false, Some(TokenKind::Join)) => match token.trust.as_ref().and_then(v1::Trust::limits) {
+                Some(limits) => format!("{} uses left; {limits}", token.uses_left),
+                None => format!("{} uses left", token.uses_left),
+            },
             (false, _) => token.limits.clone(),
         };
         table.row([

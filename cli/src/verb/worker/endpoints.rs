@@ -4,8 +4,11 @@ use serde::Serialize;
 use tresor_cli_base::app::App;
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
-use tresor_proto::v1::{ListCoordinatorsRequest, ListVaultsRequest, ListWorkersRequest, Vault};
+use tresor_proto::v1::{
+    ListConnectionsRequest, ListCoordinatorsRequest, ListVaultsRequest, ListWorkersRequest, Trust, Vault, Worker,
+};
 use tresor_vocabulary::human::{self, Table};
+use tresor_vocabulary::values::TrustLevel;
 use url::Url;
 
 #[derive(Debug, PartialEq, Serialize)]
@@ -18,7 +21,7 @@ struct Endpoint {
 struct Store {
     vault: String,
     url: String,
-    /// The endpoint from this host's settings, or the provider's default. Workers may have other settings.
+    /// The endpoint from the store's connection or this host's settings, or the provider's default. Workers may have other settings.
     address: String,
 }
 
@@ -86,7 +89,28 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
         }
         None => Vec::new(),
     };
-    let is_reached = |url: &str| reaches.is_empty() || reaches.iter().any(|prefix| url.starts_with(prefix.as_str()));
+    let is_source = |worker: &Worker| worker.trust.as_ref().and_then(Trust::level) == Some(TrustLevel::Source);
+    let opens_stores = !workers
+        .iter()
+        .any(|worker| Some(worker.name.as_str()) == name && is_source(worker));
+    let is_reached = |url: &str| {
+        opens_stores && (reaches.is_empty() || reaches.iter().any(|prefix| url.starts_with(prefix.as_str())))
+    };
+    // Only an admin may list the connections, and an older cluster has none.
+    let connections = cluster
+        .list_connections(ListConnectionsRequest {})
+        .await
+        .unwrap_or_default()
+        .connections;
+    let endpoint = |url: &str| {
+        let connection = connections
+            .iter()
+            .find(|connection| connection.stores.iter().any(|store| store == url));
+        match connection.and_then(|connection| connection.settings.as_ref()) {
+            Some(settings) => Some(settings.endpoint.as_str()),
+            None => app.stores.endpoint(url),
+        }
+    };
     let shown = Endpoints {
         coordinators: coordinators
             .coordinators
@@ -110,7 +134,7 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
             .filter(|(_, url)| is_reached(url))
             .filter_map(|(vault, url)| {
                 Some(Store {
-                    address: address_of(url, app.stores.endpoint(url))?,
+                    address: address_of(url, endpoint(url))?,
                     url: human::url(url),
                     vault: vault.name.clone(),
                 })

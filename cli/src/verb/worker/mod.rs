@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use tresor_cli_base::app::App;
-use tresor_cli_base::args::{WorkerRemoveArgs, WorkerVerb};
+use tresor_cli_base::args::{WorkerRemoveArgs, WorkerTrustArgs, WorkerVerb};
 use tresor_cli_base::confirm::confirm;
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1::{self, ListWorkersRequest, RemoveWorkerRequest};
 use tresor_vocabulary::human::{self, Table};
-use tresor_vocabulary::values::WorkerState;
+use tresor_vocabulary::values::{TrustLevel, WorkerState};
 
 use crate::verb::output::{labels, some};
 
@@ -47,6 +47,8 @@ pub(crate) struct WorkerOutput {
     ephemeral: bool,
     #[serde(skip_serializing_if = "is_zero")]
     maintenance: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    trust: Option<v1::Trust>,
 }
 
 #[derive(Debug, Serialize)]
@@ -83,6 +85,7 @@ impl From<v1::Worker> for WorkerOutput {
             takers: worker.takers,
             ephemeral: worker.ephemeral,
             maintenance: worker.maintenance,
+            trust: worker.trust,
             faults: worker
                 .faults
                 .into_iter()
@@ -100,6 +103,7 @@ pub(crate) async fn run(app: &App, verb: WorkerVerb) -> Result<Answer, CliError>
         WorkerVerb::Drain(args) => drain::drain(app, &args).await,
         WorkerVerb::Undrain { name } => drain::undrain(app, &name).await,
         WorkerVerb::Endpoints { name } => endpoints::run(app, name.as_deref()).await,
+        WorkerVerb::Trust(args) => trust(app, args).await,
         WorkerVerb::Remove(args) => remove(app, args).await,
         WorkerVerb::Clean(args) => Box::pin(super::machine::clean(app, &args)).await,
         WorkerVerb::Hook => Box::pin(super::machine::hook(app)).await,
@@ -126,6 +130,33 @@ async fn show(app: &App, name: &str) -> Result<Answer, CliError> {
     let worker = app.need_cluster("worker show")?.get_worker(name).await;
     let worker = WorkerOutput::from(worker.doing(|| format!("could not show worker {}", human::plain(name)))?);
     Ok(app.screen.answer(&worker, || details(&worker)))
+}
+
+async fn trust(app: &App, args: WorkerTrustArgs) -> Result<Answer, CliError> {
+    let name = human::plain(&args.name);
+    let request = v1::SetWorkerTrustRequest {
+        name: args.name,
+        trust: Some(v1::Trust {
+            level: args.level,
+            vaults: args.only_vault,
+        }),
+        ..Default::default()
+    };
+    let worker = app.need_cluster("worker trust")?.set_worker_trust(request).await;
+    let worker = WorkerOutput::from(worker.doing(|| format!("could not set the trust of worker {name}"))?);
+    let limits = trust_limits(&worker);
+    if limits.is_some() {
+        app.screen
+            .note("the host keeps the mounts and credentials that it had; remove or rotate them");
+    }
+    let limits = limits.unwrap_or_else(|| String::from("full trust"));
+    Ok(app
+        .screen
+        .answer(&worker, || human::plain(&format!("worker {name}: {limits}"))))
+}
+
+fn trust_limits(worker: &WorkerOutput) -> Option<String> {
+    worker.trust.as_ref()?.limits()
 }
 
 async fn remove(app: &App, args: WorkerRemoveArgs) -> Result<Answer, CliError> {
@@ -173,7 +204,12 @@ fn remarks(worker: &WorkerOutput) -> String {
     let maintenance = (worker.maintenance > 0).then(|| String::from("runs maintenance"));
     let ephemeral = worker.ephemeral.then(|| String::from("ephemeral"));
     let clock = Some(clock(worker.clock_ms)).filter(|clock| !clock.is_empty());
-    Vec::from_iter([maintenance, ephemeral, clock].into_iter().flatten()).join(", ")
+    Vec::from_iter(
+        [trust_limits(worker), maintenance, ephemeral, clock]
+            .into_iter()
+            .flatten(),
+    )
+    .join(", ")
 }
 
 fn jobs(worker: &WorkerOutput) -> String {
@@ -198,6 +234,9 @@ fn slots(worker: &WorkerOutput) -> String {
 /// Prefixes of the stores that the worker reaches.
 fn stores(worker: &WorkerOutput) -> String {
     match worker.stores.as_slice() {
+        _ if worker.trust.as_ref().and_then(v1::Trust::level) == Some(TrustLevel::Source) => {
+            String::from("via gateways")
+        }
         [] => String::from("all"),
         stores => stores.join(" "),
     }
@@ -229,6 +268,7 @@ fn details(worker: &WorkerOutput) -> String {
         ("host", worker.host.clone()),
         ("region", worker.region.clone().unwrap_or_default()),
         ("state", worker.state.clone()),
+        ("trust", trust_limits(worker).unwrap_or_default()),
         ("faults", faults(worker)),
         ("ephemeral", String::from(if worker.ephemeral { "yes" } else { "" })),
         ("last seen", heard(worker)),

@@ -51,6 +51,8 @@ pub struct Services {
     /// Pending host probes.
     pub(crate) looks: Arc<HostProbes>,
     pub(crate) previews: Arc<super::admin::mass_restores::PreviewAnswers>,
+    /// The digest of the connections that each worker uses, by its last heartbeat.
+    pub(crate) connection_digests: Arc<Mutex<BTreeMap<tresor_vocabulary::ids::WorkerId, u64>>>,
     /// Keys that commands lend to the standalone node.
     pub(crate) lent: Arc<LentKeys>,
     /// Keys that key managers lend.
@@ -90,6 +92,7 @@ impl Services {
             traces: Arc::default(),
             looks: Arc::default(),
             previews: Arc::default(),
+            connection_digests: Arc::default(),
             census: Arc::default(),
             loans: Arc::new(KeyLoans::new(Default::default(), Arc::new(|_, _| None))),
         }

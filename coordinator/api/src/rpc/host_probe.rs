@@ -157,6 +157,13 @@ impl HostProbes {
         Some(next.what.clone())
     }
 
+    /// A probe that this worker has taken, while its requester still waits.
+    pub(crate) fn running(&self, worker: WorkerId, id: u64) -> Option<v1::Look> {
+        let known = self.known();
+        let probe = known.waiting.get(&id).filter(|probe| probe.looks == Some(worker));
+        probe.map(|probe| probe.what.clone())
+    }
+
     /// Delivers a probe's result. It is dropped if the requester is gone, or if another worker has the probe.
     pub(crate) fn report(&self, worker: WorkerId, found: v1::ReportLookRequest) {
         let mut known = self.known();

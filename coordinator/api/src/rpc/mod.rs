@@ -20,6 +20,7 @@ pub mod agent;
 mod auth;
 mod caller;
 mod connection;
+mod connections;
 pub mod context;
 mod forward;
 mod fuzz_entry;

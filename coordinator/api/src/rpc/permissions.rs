@@ -180,7 +180,8 @@ mod tests {
     fn every_method_has_one_row_and_every_row_a_method() {
         let mut served = methods(tresor_proto::v1::DESCRIPTORS);
         // Services that workers serve.
-        let of_workers = ["Slots", "Parts", "Files", "Objects", "Labs"].map(|service| format!("/tresor.v1.{service}/"));
+        let of_workers =
+            ["Slots", "Parts", "Files", "Objects", "Labs", "Gateway"].map(|service| format!("/tresor.v1.{service}/"));
         served.retain(|path| !of_workers.iter().any(|service| path.starts_with(service)));
         assert!(served.len() >= 57, "{}", served.len());
         served.extend(methods(tonic_health::pb::FILE_DESCRIPTOR_SET));

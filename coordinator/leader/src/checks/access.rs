@@ -13,7 +13,7 @@ use tresor_vocabulary::values::WorkerFaultKind;
 
 use super::{BEATS_MISSED, may_read};
 use crate::health::WorkerFault;
-use crate::placement::reaches_store;
+use crate::placement::opens_store;
 use crate::presence::Presence;
 
 /// The most suspects of one store. Each reads its claims with every heartbeat.
@@ -73,7 +73,7 @@ pub(super) fn has_other_reader(
     let (suspects, url) = (presence.checks.suspects.get(&key), state.store_url(key.0, key.1).ok());
     state.workers().iter().any(|(id, row)| {
         *id != except
-            && url.is_some_and(|url| reaches_store(row, url))
+            && url.is_some_and(|url| opens_store(state, row, key.0, url))
             && presence.is_present(state, *id, now_ms)
             && !presence.without_checks.contains(id)
             && may_read(state, presence, *id, row, now_ms)
@@ -104,7 +104,7 @@ pub fn suspect_worker(state: &State, presence: &mut Presence, vault: VaultId, wo
         return;
     };
     for (store, url) in state.stores_of(vault) {
-        if reaches_store(row, url) {
+        if opens_store(state, row, vault, url) {
             suspect(state, presence, (vault, store), worker, now_ms);
         }
     }

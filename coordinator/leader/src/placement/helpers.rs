@@ -12,7 +12,12 @@ const HELPERS_MAX: usize = 7;
 
 /// Whether a worker could read disks for another worker's job, regardless of load. Only the worker that began a VM's backup reads it.
 pub fn can_help(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, job: &Job) -> bool {
-    !worker.removed && !reads_machines(state, job) && unfit_for_work(state, presence, id, worker, job).is_none()
+    // A helper writes to the store itself, and nothing checks its packs.
+    let has_source = state.is_source(id) || job.running().is_some_and(|attempt| state.is_source(attempt.worker));
+    !worker.removed
+        && !has_source
+        && !reads_machines(state, job)
+        && unfit_for_work(state, presence, id, worker, job).is_none()
 }
 
 fn reads_machines(state: &State, job: &Job) -> bool {

@@ -253,6 +253,7 @@ impl<'s> SiteView<'s> {
         let stores = self.state.regions(self.vault);
         let (able, others): (Vec<_>, Vec<_>) = self
             .workers()
+            .filter(|(id, _)| !self.state.is_source(*id))
             .partition(|(_, worker)| stores.keys().all(|url| crate::placement::reaches_store(worker, url)));
         let workers = if able.is_empty() { others } else { able };
         Some(&workers[(self.nonce() as usize).checked_rem(workers.len())?].1.name)

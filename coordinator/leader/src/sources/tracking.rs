@@ -72,7 +72,9 @@ impl<'s> VmCopies<'s> {
             Some(location) if reported.name == location.worker => true,
             Some(location) if reported.has_storage(location.storage) => {
                 let newest = self.copies.iter().find(|copy| copy.is_active());
-                newest.is_some_and(|copy| copy.worker == reporter) || !self.may_still_run(location, now_ms)
+                // ◆ A source worker must not take the backups away from a host that runs the VM.
+                let is_newest = newest.is_some_and(|copy| copy.worker == reporter) && !self.state.is_source(reporter);
+                is_newest || !self.may_still_run(location, now_ms)
             }
             Some(location) => match self.outdated(reported) {
                 Some(OtherCopy::Running) => false,

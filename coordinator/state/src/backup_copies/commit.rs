@@ -61,6 +61,7 @@ impl State {
         if self.is_manual(job.point) || job.purpose == CopyPurpose::Manual && !self.approvals.is_empty() {
             self.manual.insert(made.point, ());
         }
+        self.mark_copied_point(job.point, made.point);
         self.copy_suspect_mark(job.source, job.item, vault);
         Ok(())
     }

@@ -90,15 +90,8 @@ impl State {
         machine
             .iter()
             .try_for_each(|row| self.check_machine(target, vault, &row.spec, true))?;
-        self.check_item(
-            target,
-            &ItemSpec {
-                vault,
-                ..item.spec.clone()
-            },
-            true,
-            machine.is_some(),
-        )
+        let moved = self.settings_of_move(source).apply(&item.spec, vault);
+        self.check_item(target, &moved, true, machine.is_some())
     }
 
     /// The end of a move aborts the item's backup. That of a consistency group would fail for its other VMs, too.
@@ -144,10 +137,9 @@ impl State {
             self.abort(job);
         }
         let (version, old_vault) = (self.clock.applied, old.spec.vault);
-        let spec = ItemSpec {
-            vault,
-            ..old.spec.clone()
-        };
+        let spec = self.settings_of_move(source).apply(&old.spec, vault);
+        let is_relabelled = spec.labels != old.spec.labels;
+        self.move_settings.remove(&source);
         // An item whose own source is gone stays a copy item.
         self.set_copy_link(target, self.copy_link(source));
         self.set_item(
@@ -183,6 +175,9 @@ impl State {
                 role: CopyRole::MoveRemainder,
             }),
         );
+        if is_relabelled {
+            self.update_copy_items(target);
+        }
         self.publish_protections(old_vault);
         self.publish_protections(vault);
     }
@@ -207,6 +202,7 @@ impl State {
 
     fn move_settings(&mut self, source: ItemId, target: ItemId) {
         let location = self.locations.get(&source).cloned();
+        let vm_moves = self.vm_moves.get(&source).cloned();
         let excluded = self.excluded_disks(source).to_vec();
         // The dirty bitmaps belong to the old item, so the next backup reads all disks.
         let machine = self.machines.get(&source).map(|row| Machine {
@@ -218,6 +214,9 @@ impl State {
         self.set_excluded_disks(target, &excluded);
         if let Some(location) = location {
             self.locations.insert(target, location);
+        }
+        if let Some(vm_moves) = vm_moves {
+            self.vm_moves.insert(target, vm_moves);
         }
         // A suspect mark has come with the copies, and names the copy of the clean point.
         if self.suspect(source).is_none() {

@@ -109,7 +109,9 @@ fn entries_of_every_kind_are_encoded_as_they_were() {
             .chain([
                 CommandKind::AcceptRisk as u8,
                 CommandKind::SetPrices as u8,
-                CommandKind::MassRestore as u8
+                CommandKind::MassRestore as u8,
+                CommandKind::SetTrust as u8,
+                CommandKind::SetConnection as u8
             ])
             .collect()
     );

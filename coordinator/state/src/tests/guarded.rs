@@ -12,17 +12,17 @@ const GUARDED: &str = "AcceptItem AddRule AddStore AddStoreAt ConfirmClock Creat
     SetStorageClass TurnStores";
 
 /// Their values or the state decide. The leader's tests have the cases.
-const GUARDED_AT_TIMES: &str = "AcceptRisk Access Approval BeginSweep CreateApiToken Enqueue Extended Hold Keys Protect ProtectMachine QueueForSite \
-    RemoveVault Retry SetLeast SetMachine SetPolicy SetSweeping SetTogether Site UpdateItem UpdatePolicy";
+const GUARDED_AT_TIMES: &str = "AcceptRisk Access Approval BeginSweep CreateApiToken DeclineMachine Enqueue Extended Hold Keys Protect ProtectMachine QueueForSite \
+    RemoveVault Retry SetConnection SetLeast SetMachine SetPolicy SetSweeping SetTogether SetTrust Site Unprotect UpdateItem UpdatePolicy";
 
 const HARMLESS: &str = "AddChannel AddEphemeralWorker AddMember AddStandby AddVault AddWorker AdoptPoints \
     AdoptTagged BelieveClock Cancel \
-    Complete ConfirmKeyCopy CountList CreatePolicy DatePoints DeclineMachine Divide DoubtStore Drain \
+    Complete ConfirmKeyCopy CountList CreatePolicy DatePoints Divide DoubtStore Drain \
     DropGivenUp EndSweep EndVisit ExpireLease Fail Found GrantSlots KeepLog Lease LeaveOut \
     MassRestore MoveVault Note NoteCertificates NoteCopied NoteDeleted NoteHosts NoteSent NoteStore NoteTested \
     Observe RaiseVersion RecordDrill Register RemoveLimit RemovePolicy RemoveRule RemoveWorker \
     ReportFindings RevokeToken SetItemDrills SetLimit SetPrices ShowPoint StartVisit StopExpiry Tell \
-    TurnClockBack Unprotect";
+    TurnClockBack";
 
 #[test]
 fn every_command_is_marked_as_guarded_or_harmless() {
@@ -54,6 +54,14 @@ fn every_command_is_marked_as_guarded_or_harmless() {
                         pricing: None,
                     },
                     CommandKind::MassRestore => Command::MassRestore(crate::mass_restores::MassChange::Cancel(1)),
+                    CommandKind::SetTrust => Command::SetTrust {
+                        worker: WorkerId(1),
+                        trust: crate::tagged::Tagged::default(),
+                    },
+                    CommandKind::SetConnection => Command::SetConnection {
+                        url: String::from("s3://bucket"),
+                        connection: None,
+                    },
                     _ => dice.command(*kind as u8),
                 },
             };

@@ -46,6 +46,9 @@ fn why(vault: &str, condition: Condition) -> String {
         Reason::SourceConfirmed => "the newest point has the item's disks".into(),
         Reason::SourceChanged => "the item got other disks or another VM after its newest point".into(),
         Reason::SourceIncomplete => "the VM has a writable disk that its newest point lacks".into(),
+        Reason::SourceUnconfirmed => {
+            "a source worker has reported the VM as its own, and nobody has confirmed that".into()
+        }
         Reason::SourceDisputed => "two hosts may have the VM's current disks".into(),
         Reason::StoreHasPoint => format!("{store} has the newest point"),
         Reason::StoreLost => format!("{store} no longer has the vault"),
@@ -187,7 +190,9 @@ fn cure(state: &State, item: &Item, condition: Condition) -> String {
         Reason::BackupFailed => format!("Solve the error, then run: tresor backup --item {name}"),
         Reason::QuotaReached => format!("Keep fewer points, or ask an admin to run: tresor vault quota {vault} 10TiB"),
         Reason::PointSuspect => format!("Check the guest. If the change is yours, run: tresor item accept {name}"),
-        Reason::SourceDisputed => format!("Name the right host: tresor item locate {name} --worker NAME"),
+        Reason::SourceDisputed | Reason::SourceUnconfirmed => {
+            format!("Name the right host: tresor item locate {name} --worker NAME")
+        }
         Reason::StoreLost | Reason::StoreUnreachable | Reason::ReplicaFaulty => {
             format!("Repair or replace the store. For the error, run: tresor vault show {vault}")
         }

@@ -127,6 +127,11 @@ fn unfit(workers: &[(String, Unfit)]) -> Vec<String> {
         Unfit::Elsewhere => (1, String::from("let others try first, which may do it better")),
         Unfit::Faulty => (1, String::from("have a fault, and leave the job to a healthy worker")),
         Unfit::Silent => (2, String::from("are offline")),
+        Unfit::NoGateway => (
+            2,
+            String::from("are source workers, and no gateway of the vault is online"),
+        ),
+        Unfit::Distrusted(_) => (9, String::from("are not trusted with this job")),
         Unfit::Limited { limit, max } => (0, format!("wait: {limit} is limited to {max} jobs at a time")),
         Unfit::Drained => (3, String::from("drain")),
         Unfit::NoJobs => (7, String::from("run no jobs")),

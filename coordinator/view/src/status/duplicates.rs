@@ -24,6 +24,12 @@ pub(super) fn vms(seen: ClusterView<'_>, said: &mut Vec<String>) {
         let Some(name) = item.map(|item| &item.spec.name) else {
             continue;
         };
+        if let Some(moved) = state.unconfirmed_move(*id) {
+            let to = &moved.to;
+            urgent.push(format!(
+                "Source worker {to} reports that VM {name} has moved there. Its earlier points neither expire nor reach that host. If that is right: tresor item locate {name} --worker {to}"
+            ));
+        }
         let copies = VmCopies::of(state, presence, *id);
         let source = match copies.source() {
             Ok(source) => source,

@@ -11,6 +11,7 @@
 //! The **anchor** is the store where the attempt's point is sure to be complete. Index hits count only for its packs ([`Copies::rely_on`]).
 
 mod delay_budget;
+mod delegated;
 mod errors;
 mod fanout;
 mod placed;

@@ -7,7 +7,7 @@ use tresor_vocabulary::level::Level;
 use tresor_vocabulary::values::JobState;
 
 use super::{Operator, accepted, ask};
-use crate::cluster::{WORKERS, idempotency_key};
+use crate::cluster::idempotency_key;
 use crate::guests::ITEMS;
 use crate::oracle::MAIN;
 use crate::story::Command;
@@ -36,7 +36,8 @@ impl Operator<'_> {
             }
             (Command::Restore, Some(point)) => {
                 let newest = *points.last().unwrap();
-                self.restore(*random.pick(&[point, newest]), WORKERS[random.place(WORKERS.len())])?;
+                let workers = self.cluster.workers();
+                self.restore(*random.pick(&[point, newest]), workers[random.place(workers.len())])?;
             }
             (Command::Hold, Some(point)) => self.hold(point),
             (Command::Release, _) => {

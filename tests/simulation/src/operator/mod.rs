@@ -96,7 +96,7 @@ impl<'a> Operator<'a> {
         // The hosts are never dropped, because that would only take time.
         let operator = Box::leak(Box::new(Operator {
             story,
-            cluster: Cluster::found(&mut world, folder.join("cluster-0"), story.coordinators),
+            cluster: Cluster::found(&mut world, folder.join("cluster-0"), story),
             oracle: Oracle::new(&world.stores, guests, story.kept),
             world,
             folder: folder.to_owned(),

@@ -5,7 +5,7 @@ use tresor_storage::keys::Key;
 use tresor_vocabulary::values::{JobKind, SlotKind};
 
 use super::{HOUR_MS, Operator, accepted, ask};
-use crate::cluster::{Cluster, idempotency_key};
+use crate::cluster::{Cluster, SOURCE, idempotency_key};
 use crate::guests::ITEMS;
 use crate::oracle::{MAIN, Vault};
 use crate::story::Disaster;
@@ -112,13 +112,19 @@ impl Operator<'_> {
         ));
         for name in ITEMS {
             let vault = self.oracle.homes[name];
+            let host = if self.story.has_source {
+                format!(" --worker {SOURCE}")
+            } else {
+                String::new()
+            };
             trace::command(&format!(
-                "item protect {name} {name}.raw --vault {vault} --policy {POLICY}"
+                "item protect {name} {name}.raw --vault {vault} --policy {POLICY}{host}"
             ));
             let spec = Some(v1::ItemSpec {
                 name: name.into(),
                 vault: vault.into(),
                 policy: POLICY.into(),
+                host: String::from(if self.story.has_source { SOURCE } else { "" }),
                 disks: vec![v1::AdminDisk {
                     name: String::from("vda"),
                     path: self.oracle.guests.disk(name).display().to_string(),
@@ -179,7 +185,7 @@ impl Operator<'_> {
                 self.confirm_clock();
             }
             None => {
-                self.cluster = Cluster::found(&mut self.world, folder, self.story.coordinators);
+                self.cluster = Cluster::found(&mut self.world, folder, self.story);
                 self.oracle.taken_over = Some(vault.url.clone());
                 for (name, key_file) in key_files {
                     let url = if name == MAIN {

@@ -24,6 +24,14 @@ pub enum CallError {
 }
 
 impl CallError {
+    pub(crate) fn no_sources() -> Self {
+        Self::Refused {
+            kind: Kind::Unsupported,
+            why: String::from("this coordinator has no source workers"),
+            hint: String::new(),
+        }
+    }
+
     pub fn kind(&self) -> Kind {
         match self {
             Self::Unanswered(_) | Self::Moved(_) => Kind::Retry,

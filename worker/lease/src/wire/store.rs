@@ -24,7 +24,7 @@ const STORES_MAX: usize = 64;
 /// Bounds the processes that write for one session, and the runs of packs on which it relies.
 const PLACED_MAX: usize = 1 << 16;
 
-fn pack_name(pack: PackId) -> v1::PackName {
+pub(crate) fn pack_name(pack: PackId) -> v1::PackName {
     v1::PackName {
         cluster: pack.writer.cluster.0,
         session: pack.writer.session.0,
@@ -33,7 +33,7 @@ fn pack_name(pack: PackId) -> v1::PackName {
     }
 }
 
-fn pack_id(name: &v1::PackName) -> PackId {
+pub(crate) fn pack_id(name: &v1::PackName) -> PackId {
     let writer = Writer::new(ClusterId(name.cluster), SessionId(name.session), PartId(name.part));
     PackId::new(writer, name.pack)
 }

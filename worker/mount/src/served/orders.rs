@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 
 /// Sent once, over a socket. Its secret is never written to a disk or a log.
@@ -32,6 +33,50 @@ pub struct Access {
     pub main: u16,
     /// The secret of one of its key slots.
     pub secret: [u8; 32],
+    /// The cluster's connections to these stores.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub connections: Vec<v1::SecretConnection>,
+    /// Set on a source worker, whose process opens none of the stores.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub route: Option<Route>,
+}
+
+/// The gateways of an export, and the lease that they know it by. They serve its point after that lease has ended, too.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Route {
+    job: u64,
+    epoch: u64,
+    /// The id, name and address of each.
+    gateways: Vec<(u64, String, String)>,
+    /// The directory with the worker's identity.
+    pub(super) identity: PathBuf,
+}
+
+impl Route {
+    pub fn of(route: &v1::GatewayRoute, identity: PathBuf) -> Self {
+        let lease = route.access.and_then(|access| access.lease).unwrap_or_default();
+        let gateways = route.gateways.iter().cloned();
+        Self {
+            job: lease.job,
+            epoch: lease.epoch,
+            gateways: gateways.map(|one| (one.worker, one.name, one.serves)).collect(),
+            identity,
+        }
+    }
+
+    pub(super) fn message(&self) -> v1::GatewayRoute {
+        let (job, epoch) = (self.job, self.epoch);
+        let gateways = self.gateways.iter().cloned();
+        v1::GatewayRoute {
+            access: Some(v1::GatewayAccess {
+                lease: Some(v1::LeaseId { job, epoch }),
+                look: 0,
+            }),
+            gateways: gateways
+                .map(|(worker, name, serves)| v1::Helper { worker, name, serves })
+                .collect(),
+        }
+    }
 }
 
 impl Access {

@@ -21,6 +21,7 @@ use tresor_proto::tls::{Identity, SharedIdentity, Upgrade};
 use tresor_storage::chunk::Profile;
 use tresor_storage::keys::{Key, Unlock};
 use tresor_storage::manifest::Manifest;
+use tresor_storage::throttle::ThrottleChain;
 use tresor_storage::vault::Vault;
 use tresor_storage::vault::revisions::open_keys_in;
 use tresor_storage::vault::spares::read_header_and_keys;
@@ -31,16 +32,18 @@ use tresor_worker_host::blocking::blocking;
 use tresor_worker_hypervisor::live::guard::lock::Lock;
 use tresor_worker_hypervisor::processes::{ProcessCommand, need_in};
 use tresor_worker_lease::detached::lines;
+use tresor_worker_lease::dial::TlsDial;
+use tresor_worker_lease::gateway::Gateways;
 use tresor_worker_lease::listener::bind as bind_port;
 use tresor_worker_lease::revoked::Revoked;
 use tresor_worker_nbd::server::{Listener, Server};
 use tresor_worker_pipeline::control::manifests::read_logged;
 use tresor_worker_pipeline::files;
-use tresor_worker_pipeline::home::Stores;
+use tresor_worker_pipeline::home::{Connections, Stores};
 use tresor_worker_pipeline::objects::Objects;
 
 use super::disk::ServedDisk;
-use super::orders::{Access, Answer, Listen, Orders};
+use super::orders::{Access, Answer, Listen, Orders, Route};
 use super::worker_requests::{WorkerReply, WorkerRequests};
 use super::{ExportEndpoint, Served};
 
@@ -247,15 +250,34 @@ pub(super) fn bind(path: &Path, group: Option<u32>) -> io::Result<UnixListener> 
 
 type Failed = Box<dyn std::error::Error + Send + Sync>;
 
+async fn gateways_of(route: &Route) -> Result<Arc<Gateways>, Failed> {
+    let identity = of_folder(&route.identity).await?.ok_or("the worker has no identity")?;
+    let dial = TlsDial {
+        identity: SharedIdentity::new(identity),
+        revoked: Revoked::default(),
+    };
+    Ok(Gateways::new(dial, &route.message()))
+}
+
 async fn open_point(orders: &Orders, access: &Access, stores: &dyn Stores) -> Result<(Arc<Vault>, Manifest), Failed> {
-    let objects = Objects::to_read(&access.stores, access.main, |url| stores.open(url, false))?;
+    let gateways = match &access.route {
+        Some(route) => Some(gateways_of(route).await?),
+        None => None,
+    };
+    let objects = Objects::to_read(&access.stores, access.main, |url| match &gateways {
+        Some(gateways) => Ok(gateways.store(url)),
+        None => stores.open_connected(url, false, &Connections::new(access.connections.clone())),
+    })?;
     let store = objects.backend.as_ref();
     let ((header, hash), revisions) = read_header_and_keys(store, access.url()).await?;
     let unlock = Unlock::Slot(Key::from_bytes(access.secret));
     let keys = open_keys_in(revisions, orders.vault, &hash, &unlock).await?;
     let profile: Profile = header.profile.parse()?;
     let vault = objects.vault(|backend| Vault::new(orders.vault, profile, backend, keys.keyring.clone()));
-    let vault = Arc::new(vault);
+    let vault = Arc::new(match gateways {
+        Some(gateways) => vault.with_piece_source(gateways.pieces(ThrottleChain::default())),
+        None => vault,
+    });
     let point = read_logged(&vault, orders.item, orders.point, &orders.manifest).await?;
     Ok((vault, point))
 }

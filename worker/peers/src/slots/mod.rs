@@ -126,6 +126,8 @@ impl Slots {
             identity: config.identity.clone(),
             revoked: revoked.clone(),
         };
+        // A process starts its slots once.
+        let _ = works.vaults.dial.set(dial.clone());
         let peers = Arc::new(Peers::new(me, owner.clone(), Box::new(dial.clone())));
         let (sender, receiver) = tokio::sync::watch::channel(SlotMapView::default());
         let kept = Arc::new(LastIncarnation::open(&folder));
@@ -184,6 +186,14 @@ impl Slots {
     /// Workers that the cluster has removed, as far as this one has heard.
     pub fn removed(&self) -> Vec<u64> {
         self.revoked.all()
+    }
+
+    /// The removed and the limited workers, which may read no export of this one.
+    #[doc(hidden)]
+    pub fn untrusted(&self) -> Vec<u64> {
+        let me = self.dial.identity.current().name().id;
+        let limited = self.revoked.limited().into_iter().filter(|worker| *worker != me);
+        self.removed().into_iter().chain(limited).collect()
     }
 
     /// How long the peer that fell silent last has been silent. `None` if all peers answer.

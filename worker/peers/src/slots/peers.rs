@@ -5,18 +5,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tonic::transport::Channel;
-use tresor_proto::tls::{Connector, PeerName, Role, SharedIdentity, Trust};
 use tresor_proto::v1;
 use tresor_storage::ids::ClusterId;
 use tresor_vocabulary::ids::{VaultId, WorkerId};
 use tresor_worker_host::blocking::lock;
+pub(crate) use tresor_worker_lease::dial::TlsDial;
 
 use super::map::SlotOwner;
 use super::owner::Owner;
 use super::peer::{PeerError, SlotPeer};
 use super::remote::Remote;
-use super::revoked::Revoked;
 
 /// Backoff after an owner did not answer; its ids count as new meanwhile. It doubles with each failure, up to the length of a lease.
 const SUSPENDED: Duration = Duration::from_secs(3);
@@ -29,34 +27,6 @@ const PROBE: Duration = Duration::from_secs(2);
 pub trait Dial: Send + Sync + 'static {
     /// Returns `None` if the owner's address is invalid.
     fn dial(&self, owner: &SlotOwner) -> Option<Arc<dyn SlotPeer>>;
-}
-
-/// Connects over TLS with this worker's certificate, and verifies that the peer is the expected worker.
-#[derive(Clone)]
-pub struct TlsDial {
-    pub identity: SharedIdentity,
-    pub(crate) revoked: Revoked,
-}
-
-impl TlsDial {
-    /// Returns `None` if the address is invalid.
-    pub fn channel(&self, worker: WorkerId, serves: &str) -> Option<Channel> {
-        let current = self.identity.current();
-        let name = PeerName {
-            cluster: current.name().cluster,
-            role: Role::Worker,
-            id: worker.0,
-        };
-        let trust = Trust::exactly(current.ca().clone(), name);
-        let (identity, revoked) = (self.identity.clone(), Arc::new(self.revoked.clone()));
-        match Connector::with_identity(vec![serves.to_owned()], trust, identity, revoked) {
-            Ok(connector) => Some(connector.channel()),
-            Err(error) => {
-                tracing::warn!(%worker, address = serves, %error, "cannot reach a worker");
-                None
-            }
-        }
-    }
 }
 
 impl Dial for TlsDial {

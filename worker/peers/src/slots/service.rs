@@ -43,16 +43,18 @@ impl Slots for SlotService {
         &self,
         request: Request<v1::SlotLookupRequest>,
     ) -> Result<Response<v1::SlotLookupResponse>, Status> {
-        let message = self.callers.check(request)?;
+        let (caller, message) = self.callers.check_who(request)?;
         let (vault, session) = wire::session_of(message.session)?;
+        self.callers.check_index_user(caller, vault)?;
         let asked = wire::asked(message.ask)?;
         let answers = self.owner.lookup(vault, session, asked, message.claimant).await?;
         Ok(Response::new(wire::answers(&answers)))
     }
 
     async fn insert(&self, request: Request<v1::SlotInsertRequest>) -> Result<Response<v1::SlotChanged>, Status> {
-        let message = self.callers.check(request)?;
+        let (caller, message) = self.callers.check_who(request)?;
         let (vault, session) = wire::session_of(message.session)?;
+        self.callers.check_index_user(caller, vault)?;
         let asked = wire::asked(message.ask)?;
         let locations = wire::locations_of(message.locations)?;
         let entries = wire::located(asked, locations)?;
@@ -64,8 +66,9 @@ impl Slots for SlotService {
         &self,
         request: Request<v1::SlotLocateRequest>,
     ) -> Result<Response<v1::SlotLookupResponse>, Status> {
-        let message = self.callers.check(request)?;
+        let (caller, message) = self.callers.check_who(request)?;
         let vault = wire::vault_of(&message.vault)?;
+        self.callers.check_index_user(caller, vault)?;
         let asked = wire::asked(message.ask)?;
         let cluster = tresor_storage::ids::ClusterId(message.cluster);
         let answers = self.owner.locate(vault, cluster, asked).await?;
@@ -83,8 +86,9 @@ impl Slots for SlotService {
     }
 
     async fn mark_lost(&self, request: Request<v1::SlotMarkLostRequest>) -> Result<Response<v1::SlotChanged>, Status> {
-        let message = self.callers.check(request)?;
+        let (caller, message) = self.callers.check_who(request)?;
         let vault = wire::vault_of(&message.vault)?;
+        self.callers.check_index_user(caller, vault)?;
         let asked = wire::asked(message.ask)?;
         let locations = wire::locations_of(message.locations)?;
         let entries = wire::located(asked, locations)?;
@@ -97,8 +101,9 @@ impl Slots for SlotService {
         &self,
         request: Request<v1::SlotAddDamageRequest>,
     ) -> Result<Response<v1::SlotAddDamageResponse>, Status> {
-        let message = self.callers.check(request)?;
+        let (caller, message) = self.callers.check_who(request)?;
         let vault = wire::vault_of(&message.vault)?;
+        self.callers.check_index_user(caller, vault)?;
         let damage = wire::damage_of(message.damage)?;
         let cluster = tresor_storage::ids::ClusterId(message.cluster);
         self.owner.add_damage(vault, cluster, damage).await?;
@@ -109,8 +114,9 @@ impl Slots for SlotService {
         &self,
         request: Request<v1::SlotDamageRequest>,
     ) -> Result<Response<v1::SlotDamageResponse>, Status> {
-        let message = self.callers.check(request)?;
+        let (caller, message) = self.callers.check_who(request)?;
         let vault = wire::vault_of(&message.vault)?;
+        self.callers.check_index_user(caller, vault)?;
         let cluster = tresor_storage::ids::ClusterId(message.cluster);
         let damage = self.owner.damage(vault, cluster).await?;
         Ok(Response::new(v1::SlotDamageResponse {
@@ -119,8 +125,9 @@ impl Slots for SlotService {
     }
 
     async fn count(&self, request: Request<v1::SlotCountRequest>) -> Result<Response<v1::SlotCountResponse>, Status> {
-        let message = self.callers.check(request)?;
+        let (caller, message) = self.callers.check_who(request)?;
         let vault = wire::vault_of(&message.vault)?;
+        self.callers.check_index_user(caller, vault)?;
         let cluster = tresor_storage::ids::ClusterId(message.cluster);
         let entries = self.owner.count(vault, cluster).await?;
         Ok(Response::new(v1::SlotCountResponse { entries }))
@@ -129,8 +136,9 @@ impl Slots for SlotService {
     type PacksStream = BoxStream<'static, Result<v1::SlotPacksPiece, Status>>;
 
     async fn packs(&self, request: Request<v1::SlotPacksRequest>) -> Result<Response<Self::PacksStream>, Status> {
-        let message = self.callers.check(request)?;
+        let (caller, message) = self.callers.check_who(request)?;
         let vault = wire::vault_of(&message.vault)?;
+        self.callers.check_index_user(caller, vault)?;
         let list = self.owner.packs(vault, message.wave).boxed().await?;
         let pieces = (0..list.len().div_ceil(PIECE)).map(move |piece| {
             let end = list.len().min((piece + 1) * PIECE);

@@ -46,6 +46,9 @@ pub async fn follow(coordinator: Arc<dyn Coordinator>, life: Life, limits: Arc<L
 
 pub(super) fn take(views: &Sender<SlotMapView>, revoked: &Revoked, life: Life, update: WatchUpdate) {
     revoked.add(update.removed);
+    if let Some(limited) = update.limited {
+        revoked.limit(limited);
+    }
     views.send_if_modified(|view| {
         let mut is_changed = view.life != Some(life);
         view.life = Some(life);

@@ -95,7 +95,8 @@ impl KnownDamage {
     }
 
     /// Marks index entries that point to known damage as lost. The newly stored copies then replace them, which also repairs older points.
-    pub(super) async fn correct(&self, index: &dyn ChunkIndex, ids: &[ChunkId], answers: &[LookupResult]) {
+    #[doc(hidden)]
+    pub async fn correct(&self, index: &dyn ChunkIndex, ids: &[ChunkId], answers: &[LookupResult]) {
         if self.told.is_empty() {
             return;
         }

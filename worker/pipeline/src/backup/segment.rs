@@ -17,7 +17,6 @@ use tresor_storage::chunk::{Cutter, Fingerprint, Fingerprinter, Tile};
 use tresor_storage::ids::{ChunkId, Location};
 use tresor_storage::index::{ChunkIndex, IndexSession, LookupResult};
 use tresor_storage::recipe::{Child, Entry, Leaf, Tree};
-use tresor_storage::seal::FrameKind;
 use tresor_storage::tasks::finished;
 use tresor_storage::vault::{Vault, VaultReader};
 use tresor_vocabulary::causes::chain;
@@ -533,7 +532,7 @@ impl DiskContext {
 
     /// Reads the leaf at exactly this location, because another copy may have other hints.
     async fn leaf_at(&self, segment: u64, id: ChunkId, at: Location) -> tresor_storage::Result<Leaf> {
-        let bytes = self.reader.frame(FrameKind::Recipe, at).await?.at(at.place)?;
+        let bytes = self.reader.node_at(id, at).await?;
         Ok(Leaf::decode(&bytes, &self.vault.ids, id, self.grains(segment))?)
     }
 

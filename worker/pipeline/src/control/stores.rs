@@ -121,10 +121,15 @@ pub async fn is_there(backend: &dyn Backend, name: &str) -> Result<bool> {
 ///
 /// ◆ A store without that manifest also lacks data of the new point, so it does not get the new manifest either.
 pub async fn can_inherit(vault: &Vault, parent: &Manifest) -> bool {
+    can_inherit_named(vault, &parent.object_name()).await
+}
+
+/// As [`can_inherit`], by the name of the parent's manifest.
+#[doc(hidden)]
+pub async fn can_inherit_named(vault: &Vault, name: &str) -> bool {
     let Some(copies) = vault.copies().filter(|_| holds(Rule::Parent)) else {
         return true;
     };
-    let name = &parent.object_name();
     let looking = copies.each(|member| async move { is_there(member.backend.as_ref(), name).await });
     let there = looking.await.into_iter().filter(|(_, is_there)| *is_there);
     copies.inherit(&there.map(|(number, _)| number).collect())

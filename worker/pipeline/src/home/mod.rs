@@ -17,6 +17,7 @@
 //! Read `open` (opens vaults), then `points` (lists their contents).
 
 pub mod claim;
+mod connections;
 pub mod counter;
 pub mod entry;
 pub mod error;
@@ -43,6 +44,8 @@ use lock::{Holder, Lock};
 pub use tresor_worker_host::clock::now;
 
 pub use claim::{enter_claim, kept_claim};
+#[doc(hidden)]
+pub use connections::Connections;
 pub use entry::VaultEntry;
 pub use error::HomeError;
 pub use open::{

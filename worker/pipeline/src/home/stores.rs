@@ -2,10 +2,18 @@
 
 use tresor_storage::backend::{BackendError, OpenStore, StoreConfig, open};
 
+use super::connections::Connections;
+
 /// Opens stores. Commands implement it with their configuration.
 pub trait Stores: Send + Sync {
     /// Opens the store at `url`. With `create`, a missing local directory is created.
     fn open(&self, url: &str, create: bool) -> Result<OpenStore, BackendError>;
+
+    /// As [`Self::open`], but a connection of the cluster replaces this process's settings for the store.
+    #[doc(hidden)]
+    fn open_connected(&self, url: &str, create: bool, connections: &Connections) -> Result<OpenStore, BackendError> {
+        connections.open(url).unwrap_or_else(|| self.open(url, create))
+    }
 }
 
 /// Uses one configuration for every store.

@@ -1,5 +1,7 @@
 //! Restores one disk, from its recipe to its target.
 
+mod remote;
+
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -446,6 +448,9 @@ impl Job {
 
     /// Fetches frames, and returns them for writing. If their pack is missing, this locates and writes their chunks itself.
     async fn fetch_or_find(&self, read: PackRead) -> Result<Vec<Group>, WorkerError> {
+        if self.reader.is_remote() {
+            return Box::pin(self.fetch_remote(read)).await.map(|()| Vec::new());
+        }
         let pack = read.pack;
         let mut missed = match self.fetch(read).await? {
             Fetched::Groups(groups) => return Ok(groups),

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::try_join3;
-use tresor_storage::index::ChunkIndex;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::throttle::ThrottleChain;
 use tresor_storage::vault::claim::ListedClaim;
@@ -24,6 +23,7 @@ use tresor_worker_pipeline::error::WorkerError;
 use tresor_worker_pipeline::limits::paced_source;
 
 use super::{AttemptSuccess, JobProfile, Mode};
+use crate::agent::control::of_call;
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::paths::source_spec;
@@ -40,7 +40,7 @@ pub(super) async fn run(job: &Job, work: &BackupWork) -> Result<AttemptSuccess, 
         .unless_stopped(open_disks(specs, &job.vaults.limits.disks()))
         .await?;
     let request = BackupRequest {
-        point: PointId::random(),
+        point: job.new_point(work.item),
         files: Vec::new(),
         when_read: None,
         lineage: work.lineage,
@@ -77,13 +77,7 @@ pub(super) async fn open_engine(
     let routed = job.routed(&vault, claim).await?;
     let control = job.control(&vault, claim, pins, routed.clone());
     job.enter(Stage::Indexing);
-    let indexing = async {
-        let index: Arc<dyn ChunkIndex> = match &routed {
-            Some(routed) => Arc::new(routed.clone()),
-            None => job.vaults.index(&vault, claim).await?,
-        };
-        Ok::<_, JobError>(index)
-    };
+    let indexing = job.index_for_writing((&vault, claim), routed.as_ref());
     let checking = async { Ok::<_, JobError>(control.check_log().await?) };
     // Run these concurrently, because the store may have high latency. List the catalogues now, however long the index takes.
     // A catalogue written meanwhile would have a higher number than this lease.
@@ -197,7 +191,10 @@ pub(super) async fn parent(work: &BackupWork, vault: &JobVault) -> Result<(Optio
     }
     match read_logged(&vault.vault, work.item, point, &hash).await {
         Ok(manifest) => {
-            let can_inherit = can_inherit(&vault.vault, &manifest).await;
+            let can_inherit = match &vault.gateways {
+                Some(gateways) => !gateways.begin().await.map_err(of_call)?.contains(&point),
+                None => can_inherit(&vault.vault, &manifest).await,
+            };
             if !can_inherit {
                 tracing::warn!(%point, "no store to which this backup writes has the item's newest point; reading all data");
             }

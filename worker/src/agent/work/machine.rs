@@ -179,11 +179,7 @@ impl Machine {
             };
             let (parent, harmed) = of_files::parent(work, vault).await?;
             let routed = job.routed(vault, claim).await?;
-            let index: Arc<dyn ChunkIndex> = match &routed {
-                Some(routed) => Arc::new(routed.clone()),
-                None => job.vaults.index(vault, claim).await?,
-            };
-            let index = vault.to_rely_on(index);
+            let index = vault.to_rely_on(job.index_for_writing((vault, claim), routed.as_ref()).await?);
             let reader = VaultReader::new(Arc::clone(&vault.vault), Some(Arc::clone(&index)));
             let reader = Arc::new(reader.led_by(Arc::clone(moves)));
             // A failover gave the VM new images, and a bitmap that starts at this point.
@@ -207,7 +203,7 @@ impl Machine {
                 how: how.clone(),
                 host,
                 qemu,
-                point: PointId::random(),
+                point: job.new_point(work.item),
                 parent,
                 before: started.or(recorded),
                 past,

@@ -50,6 +50,7 @@ use super::port::{Outcome, Work};
 pub(super) use claim::{vault_error, withdraw_claim};
 pub(super) use provider_restore::ProviderRestore;
 pub(super) use restore::{access_of, images_of, place_of, refuse_saved};
+pub(super) use standby::survey_stores;
 pub use verify::verify_report;
 
 /// The result of a successful attempt.

@@ -182,7 +182,7 @@ async fn make_safety_point(
     let request = BackupRequest {
         item: work.item,
         item_name: asked.item_name.clone(),
-        point: PointId::random(),
+        point: job.new_point(work.item),
         disks,
         files,
         parent: None,

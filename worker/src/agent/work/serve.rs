@@ -11,7 +11,7 @@ use tresor_storage::ids::ChunkId;
 use tresor_vocabulary::causes::chain;
 use tresor_worker_hypervisor::processes::{Process, ProcessCommand};
 use tresor_worker_mount::served::client::Client;
-use tresor_worker_mount::served::orders::{Access, Listen, Orders};
+use tresor_worker_mount::served::orders::{Access, Listen, Orders, Route};
 use tresor_worker_mount::served::process::{LOAN_END, REMOVED};
 use tresor_worker_mount::served::worker_requests::{ExportRequest, WireLocation, WorkerReply};
 use tresor_worker_pipeline::control::manifests::read_logged;
@@ -23,7 +23,6 @@ use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::join::IDENTITY;
-use crate::agent::port::LeaseVault;
 use crate::agent::port::detached::{PointRead, ServeWork};
 use crate::agent::progress::{Stage, StopCause};
 use crate::agent::vaults::JobVault;
@@ -71,7 +70,8 @@ fn own_host(job: &Job) -> String {
 }
 
 /// The data with which a detached process opens the lease's vault by itself. The nearest store comes first.
-fn access_of(vault: &JobVault, lease: &LeaseVault) -> Access {
+fn access_of(job: &Job, vault: &JobVault) -> Access {
+    let (lease, worker, connections) = (&job.lease.vault, job.vaults.worker(), job.coordinator.connections());
     let (stores, main) = match vault.vault.copies() {
         None => (vec![(0, lease.url.clone())], 0),
         Some(copies) => {
@@ -84,9 +84,14 @@ fn access_of(vault: &JobVault, lease: &LeaseVault) -> Access {
         }
     };
     Access {
+        connections: stores.iter().filter_map(|(_, url)| connections.of(url)).collect(),
         stores,
         main,
         secret: *vault.keys.secret().expose(),
+        route: lease
+            .gateways
+            .as_deref()
+            .map(|route| Route::of(route, worker.join(IDENTITY))),
     }
 }
 
@@ -257,7 +262,7 @@ impl<'a> PointServer<'a> {
         let read = read_logged(&vault.vault, *item, *point, manifest);
         let manifest = self.job.unless_stopped(read).await?;
         choose_disks(&manifest, &self.disks)?;
-        Ok(access_of(&vault, &self.job.lease.vault))
+        Ok(access_of(self.job, &vault))
     }
 
     /// Writes when the loan of the key ends, so that the process stops even without a worker.
@@ -273,13 +278,13 @@ impl<'a> PointServer<'a> {
         Ok(())
     }
 
-    /// Writes the list of removed workers for the process, because their certificates stay valid for some time.
+    /// Writes the workers that the process must refuse. Their certificates are valid, so it cannot tell itself.
     fn note_removed(&self) -> Result<(), JobError> {
         let Some(slots) = self.job.slots.as_ref().filter(|_| self.listen.is_tls()) else {
             return Ok(());
         };
         let path = self.job.processes.socket(&self.process()).with_file_name(REMOVED);
-        let removed = serde_json::to_string(&slots.removed()).expect("numbers");
+        let removed = serde_json::to_string(&slots.untrusted()).expect("numbers");
         if files::read(&path)?.as_ref() != Some(&removed) {
             files::replace(&path, removed.as_bytes())?;
         }

@@ -200,7 +200,8 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
 
 async fn save(job: &Job, work: &v1::SiteWork, vm: &Vm) -> Result<AttemptSuccess, JobError> {
     let request = host(job, work)?.backup_of_old_disks(vm, job.effort).await?;
-    back_up_without_parent(job, request).await
+    let point = job.new_point(request.item);
+    Box::pin(back_up_without_parent(job, BackupRequest { point, ..request })).await
 }
 
 /// Makes and commits a point of disks that are open already.
@@ -209,10 +210,7 @@ pub(super) async fn back_up_without_parent(job: &Job, request: BackupRequest) ->
     let routed = job.routed(&vault, claim).await?;
     let control = job.control(&vault, claim, Vec::new(), routed.clone());
     job.unless_stopped(control.check_log()).await?;
-    let index = vault.to_rely_on(match &routed {
-        Some(routed) => Arc::new(routed.clone()),
-        None => job.vaults.index(&vault, claim).await?,
-    });
+    let index = vault.to_rely_on(job.index_for_writing((&vault, claim), routed.as_ref()).await?);
     let engine = Engine {
         vault: Arc::clone(&vault.vault),
         reader: vault.reader(Some(Arc::clone(&index))),

@@ -10,7 +10,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tresor_proto::v1;
 use tresor_storage::ids::ClusterId;
 use tresor_storage::sweep::List;
-use tresor_storage::vault::claim::{ClaimStatus, check_standing, claim_for_site, decide, list_claims};
+use tresor_storage::vault::claim::{ClaimStatus, ListedClaim, check_standing, claim_for_site, decide, list_claims};
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::causes::chain;
 use tresor_worker_maintenance::sweep::{ManifestProbe, list_of_former, read_found};
@@ -20,7 +20,7 @@ use super::claim::{BATCH, claimant, inherit, list_in_effect, report_doubt};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::{Claimed, Outcome};
-use crate::agent::vaults::JobVault;
+use crate::agent::vaults::{JobVault, Vaults};
 
 /// A store that takes longer counts as silent.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,11 +29,24 @@ const READS: usize = 24;
 
 /// Reads each store alone, and returns those that answer, each with the term of its catalogue.
 pub(super) async fn survey(job: &Job, vault: &JobVault, urls: &[String]) -> Vec<(v1::SiteStoreReport, u64)> {
+    let Some(gateways) = &vault.gateways else {
+        return survey_stores(&job.vaults, (&vault.vault, job.lease.vault.claim), urls).await;
+    };
+    // Without a gateway, all stores count as silent.
+    let surveyed = tokio::time::timeout(2 * STORE_TIMEOUT, gateways.survey()).await;
+    surveyed.ok().and_then(Result::ok).unwrap_or_default()
+}
+
+pub(in crate::agent) async fn survey_stores(
+    vaults: &Vaults,
+    (vault, ours): (&Vault, Option<ListedClaim>),
+    urls: &[String],
+) -> Vec<(v1::SiteStoreReport, u64)> {
     let read = |url: String| async move {
-        let there = vault.vault.in_store(job.vaults.opened_apart(&url).await?.backend);
+        let there = vault.in_store(vaults.opened_apart(&url).await?.backend);
         let claims = list_claims(there.backend.as_ref()).await?.listed;
         let catalogue = read_newest(&there).await?.catalogue;
-        let outranks = matches!(decide(&claims, job.lease.vault.claim), ClaimStatus::Outranked { .. });
+        let outranks = matches!(decide(&claims, ours), ClaimStatus::Outranked { .. });
         // An unmounted directory has no claim.
         Ok::<_, JobError>(claims.first().map(|claim| {
             (

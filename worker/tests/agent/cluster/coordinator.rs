@@ -147,6 +147,7 @@ fn unanswered() -> CallError {
 impl Fake {
     pub(crate) fn new(terms: Terms, url: String, key: Key) -> Self {
         let vault = LeaseVault {
+            gateways: None,
             locks: Default::default(),
             storage_classes: Default::default(),
             integrity: None,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tresor_coordinator_notify::decide::compile;
 use tresor_coordinator_notify::mail::{Server, is_address};
+use tresor_coordinator_notify::permission::{check_channel, check_offer};
 use tresor_coordinator_notify::secret::Secret;
 use tresor_coordinator_notify::send::{OutgoingMessage, send};
 use tresor_coordinator_notify::task::letterhead;
@@ -15,7 +16,7 @@ use tresor_coordinator_state::command::{Command, CommandKind as Kind};
 use tresor_coordinator_state::entry::Actor;
 use tresor_coordinator_state::extensions::Extension;
 use tresor_coordinator_view::error::found;
-use tresor_coordinator_view::{convert, fields, resolve, self_service};
+use tresor_coordinator_view::{convert, fields, resolve};
 use tresor_proto::v1;
 use tresor_vocabulary::values::ChannelKind;
 
@@ -62,7 +63,7 @@ impl Services {
             let spec = self.read_channel(state, &message)?;
             let owner = Some(caller.scope.clone()).filter(|scope| scope.is_limited());
             if let Some(tenant) = &owner {
-                self_service::check_receiver(state, tenant, &receiver(&spec.target).unwrap_or_default())?;
+                check_offer(state, tenant, &spec, &read_target(&message)?.1)?;
             }
             Ok(Command::AddChannel(spec).extended(owner.map(Extension::ChannelOwner)))
         });
@@ -119,6 +120,7 @@ impl Services {
             .await?;
         let secret = Secret::unwrap(&spec.secret, &self.key);
         let secret = secret.map_err(Refused::secrets("open the secret of a channel"))?;
+        self.handle.read(|state| check_channel(state, &spec, &secret, now))?;
         // The timestamp makes each test message unique.
         let letter = OutgoingMessage {
             id: format!("test-{}", now.0),
@@ -218,16 +220,6 @@ fn read_target(message: &v1::AddChannelRequest) -> Answer<(Target, Secret)> {
             Ok((target, Secret { url, secret, console }))
         }
         _ => Err(Refused::invalid("kind", "is one of webhook, slack, email")),
-    }
-}
-
-/// The host to which the coordinator connects for a channel.
-fn receiver(target: &Target) -> Option<String> {
-    match target {
-        Target::Webhook { origin } | Target::Slack { origin } => {
-            Some(url::Url::parse(origin).ok()?.host_str()?.to_owned())
-        }
-        Target::Email { server, .. } => Some(Server::read(server).ok()?.host),
     }
 }
 

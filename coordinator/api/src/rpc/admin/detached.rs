@@ -151,7 +151,7 @@ fn idlest(
     readers.into_iter().min_by_key(|id| (state.leases_of(*id).count(), *id))
 }
 
-/// The workers among `able` that can read a vault now.
+/// The workers among `able` that can read a vault now. A source worker gets foreign points only if a user names it.
 pub(super) fn vault_readers(
     state: &State,
     presence: &Presence,
@@ -159,7 +159,7 @@ pub(super) fn vault_readers(
     vault: VaultId,
     now_ms: u64,
 ) -> BTreeSet<WorkerId> {
-    let reaching = fit(state, presence, able, now_ms);
+    let reaching = fit(state, presence, able, now_ms).filter(|(id, _)| !state.is_source(*id));
     let reaching = reaching.filter(|(_, row)| placement::unreached_store(state, row, vault).is_none());
     reaching.map(|(id, _)| id).collect()
 }

@@ -71,23 +71,20 @@ impl Services {
                 also: message.also,
                 no_policy: message.no_policy,
             };
-            let made = self.protect_machine(caller, key, asked).await?;
-            return self.item_of(made);
+            return self.protect_machine(caller, key, asked).await;
         }
         self.look_at_disks(&spec).await?;
         let item = ItemId::random();
-        let made = self
-            .change(caller, Kind::Protect, &key, |state| {
-                give_policy(state, &mut spec, message.no_policy);
-                let vault = vault_for(state, &spec.vault)?;
-                Ok(Command::Protect {
-                    item,
-                    spec: convert::item_spec(state, &spec, vault)?,
-                    also: message.also,
-                })
+        self.change_item(caller, Kind::Protect, &key, |state| {
+            give_policy(state, &mut spec, message.no_policy);
+            let vault = vault_for(state, &spec.vault)?;
+            Ok(Command::Protect {
+                item,
+                spec: convert::item_spec(state, &spec, vault)?,
+                also: message.also,
             })
-            .await?;
-        self.item_of(made)
+        })
+        .await
     }
 
     /// Has a worker probe a new item's disks. Rejects a file that has an image header but no matching name, as the first backup would.
@@ -109,6 +106,27 @@ impl Services {
             }),
             _ => Ok(()),
         }
+    }
+
+    /// Changes an item, and tells an unlimited caller what that has done to its owner and its protections.
+    pub(super) async fn change_item(
+        &self,
+        caller: &Caller,
+        kind: Kind,
+        key: &[u8],
+        build: impl FnOnce(&State) -> Answer<Command>,
+    ) -> Answer<v1::Item> {
+        let mut warnings = Vec::new();
+        let compared = |state: &State| {
+            let command = build(state)?;
+            if !caller.scope.is_limited() {
+                warnings = tresor_coordinator_view::owner_change::warnings(state, &command, self.now(state));
+            }
+            Ok(command)
+        };
+        let mut item = self.item_of(self.change(caller, kind, key, compared).await?)?;
+        item.warnings.extend(warnings);
+        Ok(item)
     }
 
     pub(super) fn item_of(&self, about: Subject) -> Answer<v1::Item> {
@@ -225,27 +243,25 @@ impl Services {
                 })
             })
             .await?;
-        let made = self
-            .change(caller, kind, &key, |state| {
-                let item = find(state)?;
-                let row = found(state.items().get(&item), "item", item)?;
-                let vault = resolve::named(&spec.vault, |name| resolve::vault(state, name))?;
-                let vault = vault.unwrap_or(row.spec.vault);
-                let asked = spec.machine.as_ref();
-                let spec = convert::item_spec(state, &spec, vault)?;
-                let command = match machine {
-                    Some(machine) => Command::SetMachine {
-                        item,
-                        version,
-                        spec,
-                        machine,
-                    },
-                    None => Command::UpdateItem { item, version, spec },
-                };
-                Ok(exclusions::extend(state, &presence, command, asked)?)
-            })
-            .await?;
-        self.item_of(made)
+        self.change_item(caller, kind, &key, |state| {
+            let item = find(state)?;
+            let row = found(state.items().get(&item), "item", item)?;
+            let vault = resolve::named(&spec.vault, |name| resolve::vault(state, name))?;
+            let vault = vault.unwrap_or(row.spec.vault);
+            let asked = spec.machine.as_ref();
+            let spec = convert::item_spec(state, &spec, vault)?;
+            let command = match machine {
+                Some(machine) => Command::SetMachine {
+                    item,
+                    version,
+                    spec,
+                    machine,
+                },
+                None => Command::UpdateItem { item, version, spec },
+            };
+            Ok(exclusions::extend(state, &presence, command, asked)?)
+        })
+        .await
     }
 
     /// Unprotects an item and keeps its points. An item without points is removed at once.

@@ -4,14 +4,15 @@ use serde::{Deserialize, Serialize};
 use tresor_coordinator_leader::placement::machine_of;
 use tresor_coordinator_leader::presence::Presence;
 use tresor_coordinator_leader::sources::Activity;
+use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{Command, CommandKind as Kind, ItemSpec, MachineSpec, VmLocator};
 use tresor_coordinator_state::entry::IdempotencyKey;
-use tresor_coordinator_state::{State, Subject};
 use tresor_coordinator_view::error::found;
 use tresor_coordinator_view::{RequestError, convert, exclusions, fields, machine, resolve, self_service};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, WorkerId};
 use tresor_vocabulary::values::MachineStanding;
+use tresor_vocabulary::values::Role;
 
 use super::items::{give_policy, vault_for};
 use crate::rpc::caller::Caller;
@@ -43,7 +44,7 @@ impl Services {
         caller: &Caller,
         key: IdempotencyKey,
         asked: ProtectMachineArgs,
-    ) -> Answer<Subject> {
+    ) -> Answer<v1::Item> {
         let ProtectMachineArgs {
             mut spec,
             machine,
@@ -72,7 +73,7 @@ impl Services {
             |state: &State, command| Ok(exclusions::extend(state, &presence, command, Some(&machine))?);
         if let Some(item) = known {
             return self
-                .change(caller, Kind::SetMachine, &key, |state| {
+                .change_item(caller, Kind::SetMachine, &key, |state| {
                     let spec = changed(state, item, &spec, &machine::spec(state, &presence, &machine)?.at)?;
                     let machine = machine::spec_for(state, &presence, &machine, &spec)?;
                     with_exclusions(
@@ -88,7 +89,7 @@ impl Services {
                 .await;
         }
         let item = ItemId::random();
-        self.change(caller, Kind::ProtectMachine, &key, |state| {
+        self.change_item(caller, Kind::ProtectMachine, &key, |state| {
             give_policy(state, &mut spec, no_policy);
             let vault = vault_for(state, &spec.vault)?;
             let spec = convert::item_spec(state, &spec, vault)?;
@@ -179,6 +180,12 @@ impl Services {
     /// Adds a rule that protects new VMs.
     pub(crate) async fn add_rule(&self, caller: &Caller, message: v1::AddRuleRequest) -> Answer<v1::Rule> {
         let rule = message.rule.ok_or_else(|| Refused::invalid("rule", "is missing"))?;
+        // ◆ An offer lets a tenant make the coordinators connect to that host, so it takes the same right as a channel.
+        if !rule.offered_receivers.is_empty() && Role::of(&caller.role).is_some_and(|role| role != Role::Admin) {
+            return Err(crate::rpc::refused::denied(String::from(
+                "only an admin may offer a receiver",
+            )));
+        }
         self.change(caller, Kind::AddRule, &message.idempotency_key, |state| {
             Ok(machine::add_rule(state, &rule)?)
         })

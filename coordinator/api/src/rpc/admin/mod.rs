@@ -10,6 +10,7 @@ mod backup;
 mod backup_copies;
 mod channels;
 mod config;
+mod connections;
 mod detached;
 mod drills;
 pub mod items;

@@ -7,9 +7,10 @@ use tresor_coordinator_leader::presence::Presence;
 use tresor_coordinator_node::node::handle::{Leadership, Membership, NodeStatus};
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{Command, CommandKind as Kind};
+use tresor_coordinator_state::tagged::Tagged;
 use tresor_coordinator_view::convert::{ItemsByHost, SlotCounts};
 use tresor_coordinator_view::error::found;
-use tresor_coordinator_view::{convert, fields, resolve};
+use tresor_coordinator_view::{convert, fields, resolve, trust};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::WorkerId;
 use tresor_vocabulary::values::{AuditAction, CoordinatorRole};
@@ -61,6 +62,28 @@ impl Services {
                 Ok(Command::Drain {
                     worker: resolve::worker(state, &message.name)?,
                     drained: message.drained,
+                })
+            })
+            .await?;
+        let id = changed!(Worker, made)?;
+        let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
+        self.handle.read(|state| one_worker(state, &presence, id, now_ms))
+    }
+
+    pub(crate) async fn set_worker_trust(
+        &self,
+        caller: &Caller,
+        message: v1::SetWorkerTrustRequest,
+    ) -> Answer<v1::Worker> {
+        let asked = message.trust.ok_or_else(|| Refused::invalid("trust", "is missing"))?;
+        if self.known().is_of_home() {
+            return Err(Refused::held("the worker of a home has no gateway", ""));
+        }
+        let made = self
+            .change(caller, Kind::SetTrust, &message.idempotency_key, |state| {
+                Ok(Command::SetTrust {
+                    worker: resolve::worker(state, &message.name)?,
+                    trust: Tagged(trust::read(state, Some(&asked))?),
                 })
             })
             .await?;
@@ -247,7 +270,7 @@ fn one_worker(state: &State, presence: &Presence, id: WorkerId, now_ms: u64) -> 
     let row = found(state.workers().get(&id), "worker", id)?;
     let takers = state.workers().iter().filter(|(other, row)| {
         let serves = !row.removed && !row.drained && !row.facts.serves.is_empty();
-        **other != id && serves && presence.is_present(state, **other, now_ms)
+        **other != id && serves && !state.trust(**other).is_limited() && presence.is_present(state, **other, now_ms)
     });
     let takers = u32::try_from(takers.count()).unwrap_or(u32::MAX);
     Ok(v1::Worker {

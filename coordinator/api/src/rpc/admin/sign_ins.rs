@@ -51,6 +51,7 @@ impl Services {
         let row = row.filter(|row| made == Subject::Token(visit) && row.hash == hash);
         let row = row.ok_or(Refused::OtherChange)?;
         Ok(v1::NewToken {
+            trust: None,
             id: visit.to_string(),
             token: ApiToken { id: visit, secret }.reveal().to_string(),
             expires: row.expires.to_string(),

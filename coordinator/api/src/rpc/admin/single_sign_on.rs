@@ -333,6 +333,7 @@ impl Services {
         })
         .await?;
         Ok(v1::NewToken {
+            trust: None,
             id: id.to_string(),
             token: ApiToken { id, secret }.reveal().to_string(),
             expires: expires.to_string(),

@@ -9,9 +9,11 @@ use tresor_coordinator_security::{Role, TokenHash};
 use tresor_coordinator_state::access::{AccessChange, TokenAccess};
 use tresor_coordinator_state::command::{ApiTokenSpec, Command, CommandKind as Kind, JoinTokenSpec};
 use tresor_coordinator_state::entry::{IdempotencyKey, Time};
+use tresor_coordinator_state::extensions::Extension;
+use tresor_coordinator_state::tagged::Tagged;
 use tresor_coordinator_state::{State, Subject};
-use tresor_coordinator_view::{convert, fields, resolve, scope};
-use tresor_proto::tls::Fingerprint;
+use tresor_coordinator_view::{convert, fields, resolve, scope, trust};
+use tresor_proto::tls::{Fingerprint, Role as NodeRole};
 use tresor_proto::token::{ApiToken, JoinToken, Secret};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::TokenId;
@@ -89,6 +91,7 @@ impl Services {
         .map(|expires| v1::NewToken {
             id: id.to_string(),
             token: ApiToken { id, secret }.reveal().to_string(),
+            trust: None,
             expires: fields::time_text(expires),
         })
     }
@@ -108,17 +111,23 @@ impl Services {
         if uses > JOIN_USES_MAX {
             return Err(Refused::invalid("uses", format!("must be {JOIN_USES_MAX} at most")));
         }
+        let is_for_workers = role.parse() == Ok(NodeRole::Worker);
         let (id, secret) = self.derived(caller, key, "join");
         let hash = TokenHash::of(id, &secret).to_bytes();
         let made = self
             .change(caller, Kind::CreateJoinToken, &key, |state| {
-                Ok(Command::CreateJoinToken(JoinTokenSpec {
+                let trust = trust::read(state, message.trust.as_ref())?;
+                if trust.is_limited() && !is_for_workers {
+                    return Err(Refused::invalid("trust", "applies only to workers"));
+                }
+                let command = Command::CreateJoinToken(JoinTokenSpec {
                     token: id,
                     role,
                     hash,
                     expires: self.now(state).plus(valid),
                     uses,
-                }))
+                });
+                Ok(command.extended(trust.is_limited().then_some(Extension::Trust(Tagged(trust)))))
             })
             .await?;
         let expires = self.is_token(made, id, hash)?;
@@ -129,6 +138,7 @@ impl Services {
         Ok(v1::NewToken {
             id: id.to_string(),
             token: JoinToken { id, secret, ca }.reveal().to_string(),
+            trust: is_for_workers.then(|| self.handle.read(|state| trust::message(state, state.token_trust(id)))),
             expires: fields::time_text(expires),
         })
     }

@@ -13,6 +13,7 @@ use tresor_vocabulary::ids::{Epoch, JobId, PointId, SessionId, VaultId, WorkerId
 use tresor_vocabulary::values::ClaimState;
 
 use super::super::refused::{Answer, Refused};
+use super::trust::check_opens;
 use super::{AgentService, own_attempt, report_parsing};
 
 impl AgentService {
@@ -25,6 +26,11 @@ impl AgentService {
         let finding = request
             .finding
             .ok_or_else(|| Refused::invalid("finding", "is not known"))?;
+        self.services.handle.read(|state| check_opens(state, worker, vault))?;
+        if let Finding::Full(_) = finding {
+            let now_ms = self.services.clock.monotonic_ms();
+            self.services.known().rooms.note_refused(vault, now_ms);
+        }
         if let Finding::Accounting(report) = &finding {
             self.account(worker, vault, report).await?;
         }
@@ -128,8 +134,14 @@ impl AgentService {
     }
 
     /// Records a failure that makes a store's contents suspect. The suspicion lasts until a verify has checked the store.
-    pub(super) async fn suspect_store(&self, job: JobId, failure: &Failure) {
-        self.note_suspicion(job, |state| suspicion(state, job, failure)).await;
+    ///
+    /// ◆ A source worker casts doubt only on the point that it reads. It could otherwise make every item of the vault unsafe.
+    pub(super) async fn suspect_store(&self, worker: WorkerId, job: JobId, failure: &Failure) {
+        let believed = |state: &State| {
+            let is_believed = !state.is_source(worker) || state.jobs().get(&job)?.spec.work.point().is_some();
+            suspicion(state, job, failure).filter(|_| is_believed)
+        };
+        self.note_suspicion(job, believed).await;
     }
 
     /// A backup copy that cannot read its origin has met damage in the source vault.
@@ -215,7 +227,14 @@ fn news(state: &State, vault: VaultId, store: u16, finding: Finding) -> Answer<O
             (is_in_sync && known.is_none_or(|known| !known.suspects(None)))
                 .then_some(StoreFinding::Suspicion(why, None))
         }
-        Finding::Accounting(_) => None,
+        Finding::SuspectPoint(point) => {
+            let point = PointId(report_parsing::fixed("suspect_point", &point)?);
+            let is_news = state.points().get(&point).is_some_and(|row| !row.harmed)
+                && known.is_none_or(|known| !known.suspects(Some(point)));
+            let why = String::from("a gateway missed data that a new point inherits");
+            is_news.then_some(StoreFinding::Suspicion(why, Some(point)))
+        }
+        Finding::Accounting(_) | Finding::Full(_) => None,
     })
 }
 

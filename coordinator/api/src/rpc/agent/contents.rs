@@ -5,6 +5,7 @@ use std::ops::Bound;
 
 use futures::{Stream, StreamExt as _, stream};
 use tonic::Status;
+use tresor_coordinator_leader::gateways::is_gateway;
 use tresor_coordinator_node::node::Handle;
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{Command, StoreTask, SweepPart, Work};
@@ -116,6 +117,7 @@ impl AgentService {
         handle.barrier().await?;
         let (vault, work) = self.job_of(worker, request.id.as_ref())?;
         if request.point.is_empty() {
+            handle.read(|state| super::trust::check_opens(state, worker, vault))?;
             let share = ItemPartition {
                 vault,
                 number: request.number,
@@ -177,14 +179,16 @@ impl AgentService {
         Ok(stream::iter([Ok(message)]).boxed())
     }
 
-    /// The vault and work of a lease that this worker holds or once held.
+    /// The vault and work of a lease that this worker holds or once held. A gateway acts for the source workers of its vaults.
     pub(super) fn job_of(&self, worker: WorkerId, id: Option<&v1::LeaseId>) -> Answer<(VaultId, Work)> {
         let (job, epoch) = report_parsing::lease_id(id)?;
         self.services.handle.read(|state| {
             let row = found(state.jobs().get(&job), "job", job)?;
             let attempt = row.attempts.iter().find(|attempt| attempt.epoch == epoch);
+            let acts_for =
+                |holder| holder == worker || state.is_source(holder) && is_gateway(state, worker, row.spec.vault);
             match attempt {
-                Some(attempt) if attempt.worker == worker => Ok((row.spec.vault, row.spec.work.clone())),
+                Some(attempt) if acts_for(attempt.worker) => Ok((row.spec.vault, row.spec.work.clone())),
                 Some(_) => Err(denied(format!("worker {worker} does not have this lease"))),
                 None => Err(fenced(format!("job {job} has no such lease"))),
             }

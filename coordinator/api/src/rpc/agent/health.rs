@@ -32,7 +32,9 @@ impl AgentService {
             let why = report_parsing::cut(&fault.why);
             fault.kind().map(|kind| WorkerFault { kind, why })
         });
-        let peers = request.silent_peers.into_iter().take(REPORTED_MAX);
+        // A source worker calls no owner of slots, and must not take slots away from one.
+        let reported_max = if self.is_source(worker) { 0 } else { REPORTED_MAX };
+        let peers = request.silent_peers.into_iter().take(reported_max);
         let peers: Vec<SilentPeer> = peers
             .map(|peer| SilentPeer {
                 worker: WorkerId(peer.worker),
@@ -72,7 +74,8 @@ impl AgentService {
         Ok(self.services.handle.read(|state| {
             let presence = self.services.known();
             let peers = state.workers().iter().filter(|(id, row)| {
-                **id != worker && !row.facts.serves.is_empty() && presence.is_present(state, **id, now_ms)
+                let is_called = !row.facts.serves.is_empty() && !state.is_source(**id);
+                **id != worker && is_called && presence.is_present(state, **id, now_ms)
             });
             let peers = peers.take(CHECKED_PEERS_MAX).map(|(id, row)| v1::CheckedPeer {
                 worker: id.0,
@@ -89,6 +92,7 @@ impl AgentService {
                 peers: peers.collect(),
                 stores: checks::all_claim_checks(state, worker),
                 faults: faults.collect(),
+                is_source: state.is_source(worker),
             }
         }))
     }

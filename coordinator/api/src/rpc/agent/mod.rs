@@ -5,6 +5,8 @@
 //!
 //! - `work`: registration, the lease poll and heartbeats;
 //! - `lease`: the lease message;
+//! - `trust`: what limited workers may call and report;
+//! - `grants`: what gateways allow to source workers;
 //! - `reports`: the end of an attempt, and its results;
 //! - `detached`: which detached processes may continue, and the audit of file reads;
 //! - `contents`: streams of points and catalogue contents;
@@ -23,6 +25,7 @@ mod batches;
 mod conditions;
 mod contents;
 mod detached;
+mod grants;
 mod health;
 mod integrity;
 pub mod lease;
@@ -38,6 +41,7 @@ mod sites;
 mod slot_map;
 mod stores;
 mod traffic;
+mod trust;
 mod watch;
 mod work;
 
@@ -60,6 +64,7 @@ use tresor_proto::v1::agent_server::Agent;
 use tresor_vocabulary::ids::{Epoch, JobId, VaultId, WorkerId};
 use zeroize::Zeroizing;
 
+use self::trust::Callers;
 use super::context::{MessageStream, Services, opened};
 use super::forward::CertificateEnd;
 use super::refused::{Answer, denied, fenced};
@@ -153,9 +158,11 @@ impl AgentService {
     }
 }
 
-/// Dispatches each call to the method of the same name, with the authenticated worker.
+/// Dispatches each call to the method of the same name, with the authenticated worker. Each row says which [`Callers`] it has.
+///
+/// A response that makes a worker open a store has its connections, because it may come before the next heartbeat.
 macro_rules! calls {
-    ($($name:ident($request:ident) -> $answer:ty;)*) => {
+    ($($callers:ident: $name:ident($request:ident) -> $answer:ty $(, with $connections:ident)?;)*) => {
         #[tonic::async_trait]
         impl Agent for AgentService {
             type CatalogueStream = MessageStream<v1::CataloguePiece>;
@@ -165,7 +172,13 @@ macro_rules! calls {
 
             $(async fn $name(&self, request: Request<v1::$request>) -> Result<Response<$answer>, Status> {
                 let (worker, message) = worker_of(request)?;
-                self.services.answer(self.$name(worker, message).await)
+                self.services.answer(self.check_caller(worker, Callers::$callers))?;
+                let answer = self.$name(worker, message).await;
+                $(let answer = answer.map(|mut answer| {
+                    answer.$connections = self.services.connections_for(worker, 0);
+                    answer
+                });)?
+                self.services.answer(answer)
             })*
 
             async fn beat(&self, request: Request<v1::BeatRequest>) -> Result<Response<v1::BeatResponse>, Status> {
@@ -173,7 +186,13 @@ macro_rules! calls {
                 let ends = request.extensions().get::<CertificateEnd>().map(|shown| shown.0);
                 let (worker, message) = worker_of(request)?;
                 self.services.known().note_certificate(worker, ends);
-                self.services.answer(self.beat(worker, message).await)
+                let known = message.connections;
+                self.services.note_connections(worker, known);
+                let answer = self.beat(worker, message).await.map(|answer| v1::BeatResponse {
+                    connections: self.services.connections_for(worker, known),
+                    ..answer
+                });
+                self.services.answer(answer)
             }
 
             async fn report_look(&self, request: Request<v1::ReportLookRequest>) -> Result<Response<v1::ReportLookResponse>, Status> {
@@ -186,31 +205,32 @@ macro_rules! calls {
 }
 
 calls! {
-    register(RegisterRequest) -> v1::RegisterResponse;
-    next_lease(NextLeaseRequest) -> v1::NextLeaseResponse;
-    complete(CompleteRequest) -> v1::CompleteResponse;
-    fail(FailRequest) -> v1::FailResponse;
-    report_log(ReportLogRequest) -> v1::ReportLogResponse;
-    report_traffic(ReportTrafficRequest) -> v1::ReportTrafficResponse;
-    catalogue(CatalogueRequest) -> MessageStream<v1::CataloguePiece>;
-    points(AgentPointsRequest) -> MessageStream<v1::AgentPoints>;
-    adopt_points(AdoptPointsRequest) -> v1::AdoptPointsResponse;
-    owed(OwedRequest) -> MessageStream<v1::OwedRows>;
-    report_copied(ReportCopiedRequest) -> v1::ReportCopiedResponse;
-    exchange_batches(ExchangeBatchesRequest) -> v1::ExchangeBatchesResponse;
-    doubt_store(DoubtStoreRequest) -> v1::DoubtStoreResponse;
-    report_store(ReportStoreRequest) -> v1::ReportStoreResponse;
-    watch(WatchRequest) -> MessageStream<v1::WatchUpdate>;
-    index_vaults(IndexVaultsRequest) -> v1::IndexVaultsResponse;
-    renew_slots(RenewSlotsRequest) -> v1::RenewSlotsResponse;
-    lease_of(LeaseOfRequest) -> v1::LeaseOfResponse;
-    report_machines(ReportMachinesRequest) -> v1::ReportMachinesResponse;
-    confirm_source(ConfirmSourceRequest) -> v1::ConfirmSourceResponse;
-    report_providers(ReportProvidersRequest) -> v1::ReportProvidersResponse;
-    gather(GatherRequest) -> v1::GatherResponse;
-    note_files(NoteFilesRequest) -> v1::NoteFilesResponse;
-    report_drill(ReportDrillRequest) -> v1::ReportDrillResponse;
-    check_targets(CheckTargetsRequest) -> v1::CheckTargetsResponse;
-    report_health(ReportHealthRequest) -> v1::ReportHealthResponse;
-    leave(LeaveRequest) -> v1::LeaveResponse;
+    All: register(RegisterRequest) -> v1::RegisterResponse, with connections;
+    All: next_lease(NextLeaseRequest) -> v1::NextLeaseResponse, with connections;
+    All: complete(CompleteRequest) -> v1::CompleteResponse;
+    All: fail(FailRequest) -> v1::FailResponse;
+    All: report_log(ReportLogRequest) -> v1::ReportLogResponse;
+    Trusted: report_traffic(ReportTrafficRequest) -> v1::ReportTrafficResponse;
+    Trusted: catalogue(CatalogueRequest) -> MessageStream<v1::CataloguePiece>;
+    All: points(AgentPointsRequest) -> MessageStream<v1::AgentPoints>;
+    Trusted: adopt_points(AdoptPointsRequest) -> v1::AdoptPointsResponse;
+    Trusted: owed(OwedRequest) -> MessageStream<v1::OwedRows>;
+    Trusted: report_copied(ReportCopiedRequest) -> v1::ReportCopiedResponse;
+    Trusted: exchange_batches(ExchangeBatchesRequest) -> v1::ExchangeBatchesResponse;
+    Trusted: doubt_store(DoubtStoreRequest) -> v1::DoubtStoreResponse;
+    Trusted: report_store(ReportStoreRequest) -> v1::ReportStoreResponse;
+    All: watch(WatchRequest) -> MessageStream<v1::WatchUpdate>;
+    Trusted: index_vaults(IndexVaultsRequest) -> v1::IndexVaultsResponse, with connections;
+    Trusted: renew_slots(RenewSlotsRequest) -> v1::RenewSlotsResponse;
+    Trusted: lease_of(LeaseOfRequest) -> v1::LeaseOfResponse;
+    Trusted: source_grant(SourceGrantRequest) -> v1::SourceGrantResponse, with connections;
+    All: report_machines(ReportMachinesRequest) -> v1::ReportMachinesResponse;
+    All: confirm_source(ConfirmSourceRequest) -> v1::ConfirmSourceResponse;
+    All: report_providers(ReportProvidersRequest) -> v1::ReportProvidersResponse;
+    All: gather(GatherRequest) -> v1::GatherResponse;
+    All: note_files(NoteFilesRequest) -> v1::NoteFilesResponse;
+    All: report_drill(ReportDrillRequest) -> v1::ReportDrillResponse;
+    All: check_targets(CheckTargetsRequest) -> v1::CheckTargetsResponse;
+    All: report_health(ReportHealthRequest) -> v1::ReportHealthResponse;
+    All: leave(LeaveRequest) -> v1::LeaveResponse;
 }

@@ -185,6 +185,13 @@ impl AgentService {
         for batch in changes.chunks(BATCH_MAX) {
             self.observe(Observation::Locations(batch.to_vec())).await?;
         }
+        let confirmed = self.services.handle.read(|state| {
+            let now = (self.services.now(state), now_ms);
+            sources::confirmed_migrations(state, &self.services.known(), worker, now)
+        });
+        for observation in confirmed {
+            self.observe(observation).await?;
+        }
         Ok(())
     }
 
@@ -254,6 +261,9 @@ impl AgentService {
                 .is_none_or(|row| row.spec.vault != job.spec.vault)
             {
                 return Err(Refused::invalid("item", "is not in the job's vault"));
+            }
+            if state.is_source(worker) && !job.spec.work.items().contains(&item) {
+                return Err(Refused::invalid("item", "is not backed up by the job"));
             }
             let presence = self.services.known();
             let mut copies = VmCopies::of(state, &presence, item);

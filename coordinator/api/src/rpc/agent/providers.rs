@@ -64,7 +64,10 @@ impl AgentService {
             .take(PROVIDERS_MAX)
             .map(|(name, error)| (cleaned(name), cleaned(error)));
         self.services.known().note_providers(worker, reported.collect());
-        if let Some(message) = &request.listing {
+        // Rules protect what a listing shows, in any vault. So only a worker with full trust lists.
+        let lists = |state: &State, worker| !state.trust(worker).is_limited();
+        let is_lister = self.services.handle.read(|state| lists(state, worker));
+        if let Some(message) = request.listing.as_ref().filter(|_| is_lister) {
             let machines = listing(message);
             let before = self
                 .services
@@ -92,7 +95,8 @@ impl AgentService {
             let forget = marks.filter(|mark| is_obsolete(state, mark)).cloned().collect();
             let known = self.services.known();
             let own = known.providers.0.iter().filter(|(_, provider)| {
-                provider.lister(|other| other == worker || known.is_present(state, other, now_ms)) == Some(worker)
+                let is_present = |other| other == worker || known.is_present(state, other, now_ms);
+                provider.lister(|other| is_present(other) && lists(state, other)) == Some(worker)
             });
             // A listing would outlast the command.
             let own = own.filter(|_| !known.is_of_one_command());

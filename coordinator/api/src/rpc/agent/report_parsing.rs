@@ -599,6 +599,7 @@ mod tests {
 
     fn complete(outcome: OutcomeMessage) -> Result<(Completion, Vec<PointId>), Refused> {
         completion(v1::CompleteRequest {
+            source: 0,
             placed: None,
             report: None,
             id: Some(v1::LeaseId { job: 5, epoch: 6 }),

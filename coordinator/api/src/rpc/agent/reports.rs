@@ -131,9 +131,10 @@ impl AgentService {
 
     pub(super) async fn complete(
         &self,
-        worker: WorkerId,
-        request: v1::CompleteRequest,
+        caller: WorkerId,
+        mut request: v1::CompleteRequest,
     ) -> Answer<v1::CompleteResponse> {
+        let worker = self.completing_worker(caller, &mut request)?;
         let content = request.encode_to_vec();
         if let Some(v1::complete_request::Outcome::Findings(findings)) = &request.outcome
             && findings.count > 0
@@ -178,7 +179,7 @@ impl AgentService {
                 .sort_by_key(|(_, failure)| failure.kind != failure::Kind::Cancelled);
             let kinds = done.failed.iter().map(|(_, failure)| failure.kind);
             if kinds.clone().any(|kind| kind == failure::Kind::Full) {
-                self.note_full(lease.0);
+                self.note_full(worker, lease.0);
             }
             // One VM's failure must not end the retries for the other VMs.
             done.retry_at = self.services.handle.read(|state| {
@@ -246,9 +247,10 @@ impl AgentService {
         })
     }
 
-    /// Records that the job's store is full, so that garbage collection may free space.
-    fn note_full(&self, job: JobId) {
-        if let Some(vault) = self.vault_of(job) {
+    /// Records that the job's store is full, so that garbage collection may free space. For a source worker, its gateway reports that.
+    fn note_full(&self, worker: WorkerId, job: JobId) {
+        let is_trusted = |vault: &VaultId| self.services.handle.read(|state| state.trust(worker).opens(*vault));
+        if let Some(vault) = self.vault_of(job).filter(is_trusted) {
             let now_ms = self.services.clock.monotonic_ms();
             self.services.known().rooms.note_refused(vault, now_ms);
         }
@@ -300,7 +302,7 @@ impl AgentService {
         let handle = &self.services.handle;
         let of_machine = request.report.as_ref().is_some_and(|report| report.of_machine);
         if failure.kind == failure::Kind::Full && !of_machine {
-            self.note_full(job);
+            self.note_full(worker, job);
         }
         let progress = tresor_coordinator_state::unfinished_backups::AttemptProgress {
             done: request.bytes_done,
@@ -320,14 +322,14 @@ impl AgentService {
         if may_be_store && !of_machine {
             self.note_unanswered(job);
             let missed = request.report.as_ref().map_or(&[][..], |report| &report.missed_stores);
-            is_disputed = self.dispute_stores(worker, (job, epoch), missed);
+            is_disputed = !self.is_source(worker) && self.dispute_stores(worker, (job, epoch), missed);
         }
         if is_disputed {
             self.defer_suspicion(worker, job, &failure);
         } else if handle.read(|state| own_attempt(state, worker, job, epoch).is_ok()) {
             match of_machine {
                 true => self.suspect_source(job, &failure).await,
-                false => self.suspect_store(job, &failure).await,
+                false => self.suspect_store(worker, job, &failure).await,
             }
         }
         // A per-command node retries no backup. The command would cancel the retry, and then neither the item nor a report would show the failure.

@@ -252,6 +252,7 @@ impl AgentService {
         let handle = &self.services.handle;
         handle.barrier().await?;
         let (vault, _) = self.job_of(worker, request.id.as_ref())?;
+        handle.read(|state| super::trust::check_opens(state, worker, vault))?;
         let why = report_parsing::cut(&request.why);
         tracing::warn!(%vault, store, why, "a worker found that a store may lack something");
         let command = Command::DoubtStore {

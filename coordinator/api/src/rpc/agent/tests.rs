@@ -202,6 +202,7 @@ impl Story {
 
 fn claimed(lease: &v1::Lease) -> v1::CompleteRequest {
     v1::CompleteRequest {
+        source: 0,
         placed: None,
         report: None,
         id: lease.id,
@@ -218,6 +219,7 @@ fn claimed(lease: &v1::Lease) -> v1::CompleteRequest {
 
 fn made(lease: &v1::Lease, point: u8) -> v1::CompleteRequest {
     v1::CompleteRequest {
+        source: 0,
         placed: None,
         report: None,
         id: lease.id,

@@ -55,10 +55,15 @@ impl PendingTraffic {
 impl AgentService {
     pub(super) async fn report_traffic(
         &self,
-        _worker: WorkerId,
-        request: v1::ReportTrafficRequest,
+        worker: WorkerId,
+        mut request: v1::ReportTrafficRequest,
     ) -> Answer<v1::ReportTrafficResponse> {
         let (handle, now_ms) = (&self.services.handle, self.services.clock.monotonic_ms());
+        handle.read(|state| {
+            let is_trusted = |vault| state.trust(worker).opens(vault);
+            let traffic = &mut request.traffic;
+            traffic.retain(|one| VaultId::from_slice(&one.vault).is_ok_and(is_trusted));
+        });
         for (vault, traffic) in handle.read(|state| self.traffic.add(state, &request.traffic, now_ms)) {
             let command = Command::Observe(Observation::Traffic(vault, Tagged(traffic)));
             if let Err(error) = handle.change(Actor::Cluster, None, command).await {

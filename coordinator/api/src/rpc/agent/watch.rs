@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 use tonic::Status;
 use tresor_coordinator_leader::limits::{LimitPlans, is_host_of, running};
-use tresor_coordinator_leader::placement::reaches_store;
+use tresor_coordinator_leader::placement::opens_store;
 use tresor_coordinator_leader::shares::rounded_demand;
 use tresor_coordinator_node::node::{Leadership, NodeError};
 use tresor_coordinator_state::command::Command;
@@ -246,9 +246,10 @@ impl AgentService {
             // A worker that reaches none of a vault's stores does not need its key.
             let has_slots = state.slots().values().any(|slot| slot.worker == worker);
             let is_needed = |id: &VaultId| helped.as_ref().map_or(has_slots, |lease| lease.vault == id.0[..]);
-            let reaches = |url: &str| {
+            let reaches = |id: &VaultId| {
                 let row = state.workers().get(&worker);
-                row.is_none_or(|row| reaches_store(row, url))
+                let mut urls = state.urls_of(*id);
+                urls.any(|url| row.is_none_or(|row| opens_store(state, row, *id, url)))
             };
             let ready = |(id, row): (&VaultId, &Vault)| match row.state {
                 VaultState::Ready(_) if is_needed(id) => {
@@ -261,7 +262,7 @@ impl AgentService {
             // After recovery from a standalone node, the log may lack a vault's key.
             // A new leader that has yet to ask a key manager makes the worker retry.
             let is_lent = |id: &VaultId| state.managed_keys(*id).is_some_and(|keys| !keys.is_locked);
-            ready.partition(|(id, key, ..)| state.urls_of(*id).any(reaches) && (!key.is_empty() || is_lent(id)))
+            ready.partition(|(id, key, ..)| reaches(id) && (!key.is_empty() || is_lent(id)))
         });
         // If many vaults are damaged, each gets a shorter list.
         let damaged = rows.iter().filter(|(.., damage)| !damage.is_empty()).count();
@@ -278,6 +279,7 @@ impl AgentService {
             })
         });
         Ok(v1::IndexVaultsResponse {
+            connections: None,
             vaults: vaults.collect::<Answer<_>>()?,
             beyond: beyond.into_iter().map(|(id, ..)| id.0.to_vec().into()).collect(),
         })
@@ -349,6 +351,10 @@ impl WorkerWatch {
                 removed: told
                     .is_none_or(|told| told.removals != now.removals)
                     .then(|| removed(state)),
+                limited: told
+                    .is_none_or(|told| told.removals != now.removals)
+                    .then(|| super::trust::limited_workers(state))
+                    .flatten(),
                 limits: told
                     .is_none_or(|told| told.limits != now.limits)
                     .then(|| now.limits.clone()),

@@ -10,8 +10,9 @@ use tresor_coordinator_leader::stalls;
 use tresor_coordinator_leader::{placement, relays};
 use tresor_coordinator_node::node::NodeError;
 use tresor_coordinator_state::State;
-use tresor_coordinator_state::command::{Command, Work};
+use tresor_coordinator_state::command::{Command, StoreRequirement, Work};
 use tresor_coordinator_state::entry::Actor;
+use tresor_coordinator_state::limits::LimitSubject;
 use tresor_coordinator_state::reply::Reply;
 use tresor_coordinator_state::rows::{Vault, Worker};
 use tresor_coordinator_state::unfinished_backups::AttemptProgress;
@@ -24,6 +25,7 @@ use tresor_vocabulary::ids::{Epoch, JobId, VaultId, WorkerId};
 use super::super::host_probe::ProbeCapabilities;
 use super::super::refused::{Answer, Refused};
 use super::super::tickets;
+use super::grants::addresses;
 use super::observations::host_identity;
 use super::{AgentService, REGISTRATION_LOCKS, denied, detached, fenced, lease, report_parsing};
 
@@ -49,6 +51,7 @@ impl AgentService {
         let skills = report_parsing::skills(request.lists, request.copies, request.key_loans);
         let (ids, is_displaced) = (request.host_ids.clone(), request.displaced);
         let level = request.protocol_level;
+        self.check_level(level)?;
         let facts = report_parsing::facts(request)?;
         let host = host_identity(&facts.host, &ids.clone().unwrap_or_default());
         let _registering = self.registrations[worker.0 as usize % REGISTRATION_LOCKS].lock().await;
@@ -59,7 +62,8 @@ impl AgentService {
             is_displaced,
         })
         .await?;
-        let serves = !facts.serves.is_empty();
+        let is_limited = self.services.handle.read(|state| state.trust(worker).is_limited());
+        let serves = !facts.serves.is_empty() && !is_limited;
         let command = Command::Register {
             worker,
             life,
@@ -85,6 +89,7 @@ impl AgentService {
         });
         let timing = self.services.known().timing();
         Ok(v1::RegisterResponse {
+            connections: None,
             name: name.unwrap_or_default(),
             lease_ms: u32::try_from(timing.lease_ms).expect("half a minute at most"),
             beat_ms: u32::try_from(timing.beat_ms).expect("less than a lease"),
@@ -131,14 +136,17 @@ impl AgentService {
                 diff: request.diffs,
                 files: request.files && !is_ephemeral,
             };
-            if let Some(look) = self.services.looks.take(worker, can) {
+            let look = self.services.looks.take(worker, can);
+            if let Some(look) = look.and_then(|look| self.routed_look(worker, look)) {
                 return Ok(v1::NextLeaseResponse {
+                    connections: None,
                     lease: None,
                     look: Some(look),
                 });
             }
             if let Some(lease) = self.lease(worker, life, request.free > 0, until).await? {
                 return Ok(v1::NextLeaseResponse {
+                    connections: None,
                     lease: Some(lease),
                     look: None,
                 });
@@ -244,17 +252,7 @@ impl AgentService {
         let found = self.services.handle.read(|state| {
             let presence = self.services.known();
             let mut message = lease::message(state, job, epoch, presence.timing().lease_ms)?;
-            let told = |ids: Vec<WorkerId>| -> Vec<v1::Helper> {
-                let told = ids.into_iter().filter_map(|id| {
-                    let row = state.workers().get(&id)?;
-                    Some(v1::Helper {
-                        worker: id.0,
-                        name: row.name.clone(),
-                        serves: row.facts.serves.clone(),
-                    })
-                });
-                told.collect()
-            };
+            let told = |workers| addresses(state, workers);
             if let Some(v1::lease::Work::Backup(work)) = &mut message.work {
                 work.helpers = told(placement::helpers(state, &presence, worker, job, now_ms));
             }
@@ -267,7 +265,19 @@ impl AgentService {
             }
             let of_home = presence.is_of_home();
             drop(presence);
-
+            if let (Some(vault), Some(row), true) =
+                (&mut message.vault, state.jobs().get(&job), state.is_source(worker))
+            {
+                let access = v1::GatewayAccess {
+                    lease: message.id,
+                    look: 0,
+                };
+                let needs = match row.spec.work.writes_packs() {
+                    true => StoreRequirement::Written,
+                    false => StoreRequirement::Any,
+                };
+                self.route(state, vault, needs, access);
+            }
             if let (Some(v1::lease::Work::Claim(work)), Some(row)) = (&mut message.work, state.jobs().get(&job)) {
                 let vault = row.spec.vault;
                 let has_key = state.vaults().get(&vault).is_some_and(Vault::has_key);
@@ -463,7 +473,9 @@ impl AgentService {
                 false => presence.without_checks.insert(worker),
             };
             for (vault, room) in report_parsing::rooms(state, &request.rooms) {
-                presence.rooms.note(vault, room);
+                if state.trust(worker).opens(vault) {
+                    presence.rooms.note(vault, room);
+                }
             }
             let jobs: Vec<JobId> = said.iter().map(|lease| lease.job).collect();
             let disks = report_parsing::unfinished(&request.unfinished);
@@ -471,13 +483,10 @@ impl AgentService {
             let partial_files = report_parsing::partial_files(&request.unfinished);
             presence.unfinished.note_partial_files(worker, partial_files);
             let answer = presence.beat(state, worker, life, &said, now);
-            let shares = presence.share(
-                state,
-                worker,
-                life,
-                &report_parsing::shares(state, &request.shares),
-                now,
-            );
+            let mut used = report_parsing::shares(state, &request.shares);
+            // A source worker could otherwise take a store's whole bandwidth from the others.
+            used.retain(|subject, _| !matches!(subject, LimitSubject::Store(_)) || !state.is_source(worker));
+            let shares = presence.share(state, worker, life, &used, now);
             let over = detached::over(state, &request.apart);
             (answer, shares, drained, convert::coordinators(state), over)
         });
@@ -516,6 +525,7 @@ impl AgentService {
             leases.into_iter().map(id).collect()
         };
         Ok(v1::BeatResponse {
+            connections: None,
             yields: ids(Vec::from_iter(yields)).pop(),
             held: ids(answer.held),
             cancelled: ids(answer.cancelled),

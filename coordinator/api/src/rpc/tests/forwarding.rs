@@ -328,6 +328,7 @@ async fn streams_and_calls_that_wait_pass_through() {
         .into_inner();
     assert_eq!(jobs.next().await.unwrap().unwrap().state, "running");
     let complete = v1::CompleteRequest {
+        source: 0,
         placed: None,
         report: None,
         id: lease.id,

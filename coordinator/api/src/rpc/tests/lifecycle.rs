@@ -63,10 +63,11 @@ async fn every_method_of_the_table_is_served() {
         let response = channel.clone().oneshot(request).await.unwrap();
         let code = tonic::Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code());
         let is_closed = [Code::Unimplemented, Code::Unauthenticated, Code::PermissionDenied];
-        // The service itself refuses a join without a token, and a sign-in without a code.
+        // The service itself refuses a join without a token, a sign-in without a code, and a grant without a source worker.
         let own = [
             ("/tresor.v1.Join/Join", Code::Unauthenticated),
             ("/tresor.v1.Admin/FinishSignIn", Code::PermissionDenied),
+            ("/tresor.v1.Agent/SourceGrant", Code::PermissionDenied),
         ];
         let is_open = !is_closed.contains(&code) || own.contains(&(*path, code));
         assert!(is_open, "{path}: {code:?}");

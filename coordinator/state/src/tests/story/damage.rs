@@ -72,6 +72,7 @@ pub(in super::super) fn damage() -> (Vec<Entry>, Bench) {
     price_and_use(&mut bench, vault);
     super::sites::observe_start_plan(&mut bench);
     store_without_point_and_restore_many(&mut bench, worker);
+    limit_trust_and_move(&mut bench);
     (bench.log.take().unwrap(), bench)
 }
 
@@ -174,6 +175,57 @@ fn store_without_point_and_restore_many(bench: &mut Bench, worker: WorkerId) {
     ] {
         bench.does(Command::MassRestore(change));
     }
+}
+
+fn limit_trust_and_move(bench: &mut Bench) {
+    use crate::owners::MoveSettings;
+    use crate::trust::Trust;
+    use crate::work::{BackupCopyJob, CopyPurpose};
+
+    let (vault, item, point) = (VaultId([122; 16]), ItemId([122; 16]), PointId([122; 16]));
+    let gateway = bench.worker("gateway", 1);
+    bench.vault(vault, "guarded", gateway);
+    bench.does(crate::tests::trust::connect("s3://guarded"));
+    bench.source("old-host");
+    let source = bench.source("new-host");
+    let token = Command::CreateJoinToken(JoinTokenSpec {
+        token: TokenId([122; 16]),
+        role: String::from("worker"),
+        hash: [122; 32],
+        expires: bench.now.plus(DAY),
+        uses: 1,
+    });
+    let trust = Trust {
+        is_source: true,
+        vaults: Some([vault].into()),
+    };
+    bench.does(token.extended(Some(Extension::Trust(Tagged(trust)))));
+    bench.protect_vm(item, vault);
+    bench.report_vm(item, "old-host");
+    bench.report_vm(item, "new-host");
+    let moved = Tagged(bench.state.unconfirmed_move(item).unwrap().clone());
+    bench.by(Actor::Cluster, Command::Observe(Observation::Migrated(item, moved)));
+    bench.report_vm(item, "old-host");
+    let job = bench.queue(JobSpec {
+        vault,
+        ..backup_of(item)
+    });
+    let leased = bench.lease(job, bench.state.worker_named("old-host").unwrap());
+    let made = CommittedPoint {
+        time: bench.now,
+        ..committed(&bench.state, point)
+    };
+    bench.commit(leased, made).unwrap();
+    assert!(bench.state.is_unconfirmed(point) && !bench.state.may_inherit(point, source));
+
+    let target = VaultId([121; 16]);
+    let work = Work::BackupCopy(BackupCopyJob::new(&bench.state, point, target, CopyPurpose::Move).unwrap());
+    let settings = MoveSettings {
+        labels: Some([(String::from("team"), String::from("shop"))].into()),
+        ..MoveSettings::default()
+    };
+    let queue = Command::Enqueue(JobSpec::at_once(target, work, bench.now));
+    bench.does(queue.extended(Some(Extension::Move(Tagged(settings)))));
 }
 
 fn remove_with_unwritten_hold(bench: &mut Bench, worker: WorkerId) {

@@ -100,6 +100,7 @@ fn lease_vault(id: VaultId) -> LeaseVault {
         locks: Default::default(),
         storage_classes: Default::default(),
         integrity: None,
+        gateways: None,
         id,
         keys: Default::default(),
         name: String::from("main"),

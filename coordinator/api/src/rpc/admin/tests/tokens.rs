@@ -17,6 +17,7 @@ fn api(number: u8, name: &str, valid: &str) -> v1::CreateApiTokenRequest {
 fn join(number: u8, role: &str, valid: &str, uses: u32) -> v1::CreateJoinTokenRequest {
     v1::CreateJoinTokenRequest {
         idempotency_key: key(number),
+        trust: None,
         role: role.to_owned(),
         valid: valid.to_owned(),
         uses,

@@ -1,0 +1,33 @@
+//! Converts the trust of workers between its rows and its messages. Pure.
+
+use tresor_coordinator_state::State;
+use tresor_coordinator_state::trust::Trust;
+use tresor_proto::v1;
+use tresor_vocabulary::values::TrustLevel;
+
+use crate::error::RequestError;
+use crate::{fields, resolve};
+
+/// An absent message means full trust.
+pub fn read(state: &State, message: Option<&v1::Trust>) -> Result<Trust, RequestError> {
+    let Some(message) = message else {
+        return Ok(Trust::default());
+    };
+    fields::one_of("trust.level", &message.level, &TrustLevel::WORDS)?;
+    let vaults = message.vaults.iter().map(|name| resolve::vault(state, name));
+    Ok(Trust {
+        is_source: message.level() == Some(TrustLevel::Source),
+        vaults: (!message.vaults.is_empty()).then(|| vaults.collect()).transpose()?,
+    })
+}
+
+pub fn message(state: &State, trust: &Trust) -> v1::Trust {
+    let vaults = trust.vaults.iter().flatten().map(|id| match state.vaults().get(id) {
+        Some(vault) => vault.spec.name.clone(),
+        None => format!("{id} (removed)"),
+    });
+    v1::Trust {
+        level: trust.level().into(),
+        vaults: vaults.collect(),
+    }
+}

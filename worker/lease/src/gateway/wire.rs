@@ -1,0 +1,115 @@
+//! Converts between the messages of `gateway.proto` and the worker's types.
+
+use bytes::Bytes;
+use tresor_proto::v1::{self, ReadState, wanted_piece::Kind as KindMessage};
+use tresor_storage::Error;
+use tresor_storage::backend::BackendError;
+use tresor_storage::ids::{ChunkId, Location, PackId};
+use tresor_storage::index::LookupResult;
+use tresor_storage::vault::piece_source::{PieceKind, WantedPiece};
+
+use crate::wire::store::{pack_id, pack_name};
+
+/// The largest message: a small object or the pieces of one read, with their envelope.
+pub const MESSAGE_MAX: usize = 17 << 20;
+/// The most ids of one lookup.
+pub const LOOKUP_IDS_MAX: usize = 4096;
+
+pub fn location(at: Location) -> v1::PieceLocation {
+    v1::PieceLocation {
+        pack: Some(pack_name(at.pack)),
+        frame_offset: at.frame_offset,
+        frame_length: at.frame_length,
+        place: at.place,
+    }
+}
+
+pub fn location_of(message: v1::PieceLocation) -> Location {
+    Location {
+        pack: pack_id(&message.pack.unwrap_or_default()),
+        frame_offset: message.frame_offset,
+        frame_length: message.frame_length,
+        place: message.place,
+    }
+}
+
+pub fn wanted(piece: &WantedPiece) -> v1::WantedPiece {
+    let kind = match piece.kind {
+        PieceKind::Chunk => KindMessage::Chunk,
+        PieceKind::Node => KindMessage::Node,
+        PieceKind::SameNode => KindMessage::SameNode,
+        PieceKind::CachedNode => KindMessage::CachedNode,
+        PieceKind::ExactNode => KindMessage::ExactNode,
+    };
+    v1::WantedPiece {
+        kind: kind.into(),
+        id: Bytes::copy_from_slice(&piece.id.0),
+        hint: Some(location(piece.hint)),
+    }
+}
+
+/// `None` if the message is malformed.
+pub fn wanted_of(message: &v1::WantedPiece) -> Option<WantedPiece> {
+    let kind = match KindMessage::try_from(message.kind).ok()? {
+        KindMessage::Chunk => PieceKind::Chunk,
+        KindMessage::Node => PieceKind::Node,
+        KindMessage::SameNode => PieceKind::SameNode,
+        KindMessage::CachedNode => PieceKind::CachedNode,
+        KindMessage::ExactNode => PieceKind::ExactNode,
+    };
+    Some(WantedPiece {
+        kind,
+        id: ChunkId::from_slice(&message.id).ok()?,
+        hint: location_of(message.hint?),
+    })
+}
+
+/// What a source worker learns of a failed read. `None`: the error says nothing about the data.
+///
+/// ◆ The error's own text may name the id of the piece that is really there, and that id would unlock the piece.
+pub fn state_of(error: &Error) -> Option<ReadState> {
+    match error {
+        error if error.is_unseen() => Some(ReadState::Unseen),
+        error if error.is_missing() => Some(ReadState::Missing),
+        error => error.is_lost().then_some(ReadState::Corrupt),
+    }
+}
+
+/// The error that a state reports for the object `name`.
+pub(super) fn check_state(state: i32, name: impl FnOnce() -> String) -> Result<(), BackendError> {
+    Err(match ReadState::try_from(state) {
+        Ok(ReadState::Found) => return Ok(()),
+        Ok(ReadState::Missing) => BackendError::NotFound(name()),
+        Ok(ReadState::Corrupt) => BackendError::Unreadable(name(), "a gateway has found it damaged".into()),
+        Ok(ReadState::Unseen) | Err(_) => BackendError::Unseen(name(), "a gateway could not ask every store".into()),
+    })
+}
+
+pub fn answer(result: LookupResult) -> v1::IndexAnswer {
+    v1::IndexAnswer {
+        known: match result {
+            LookupResult::Known(at) => Some(location(at)),
+            LookupResult::New | LookupResult::Reserved => None,
+        },
+        is_reserved: result == LookupResult::Reserved,
+    }
+}
+
+pub fn answer_of(message: v1::IndexAnswer) -> LookupResult {
+    match message.known {
+        Some(at) => LookupResult::Known(location_of(at)),
+        None if message.is_reserved => LookupResult::Reserved,
+        None => LookupResult::New,
+    }
+}
+
+pub fn damaged((pack, frame_offset): (PackId, Option<u32>)) -> v1::DamagedFrame {
+    v1::DamagedFrame {
+        pack: Some(pack_name(pack)),
+        frame_offset,
+    }
+}
+
+pub(super) fn damaged_of(message: v1::DamagedFrame) -> (PackId, Option<u32>) {
+    (pack_id(&message.pack.unwrap_or_default()), message.frame_offset)
+}
