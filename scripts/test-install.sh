@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Follows docs/getting-started/install.md as typed, on two hosts with systemd and the default libvirt. Needs root.
+# Follows docs/getting-started/install.md as typed, on hosts with systemd and the default libvirt. Needs root.
 #
-#   scripts/test-install.sh BINARY cluster|upgrade|packages
+#   scripts/test-install.sh BINARY server|cluster|upgrade|packages
 set -euo pipefail
 
 scripts=$(cd "$(dirname "$0")" && pwd)
@@ -10,11 +10,13 @@ binary=$(realpath "$1") cache=${XDG_CACHE_HOME:-$HOME/.cache}/tresor
 cd "$scripts/.."
 export TRESOR_DEB_COMPRESSION=none
 images=/var/lib/libvirt/images
+# The host that gets the page's commands for backup-1.
+server=kvm-1
 # apt discards an answer that is typed ahead.
 echo 'APT::Get::Assume-Yes "true";' >"$WORK/share/apt.conf"
 
 fail() {
-    for host in kvm-1 kvm-2; do on $host 'journalctl --no-pager --output cat --lines 12 --unit "tresor*"' || true; done
+    for host in $(printf '%s\n' "$server" kvm-1 kvm-2 | uniq); do on "$host" 'journalctl --no-pager --output cat --lines 12 --unit "tresor*"' || true; done
     echo "FAILED: $*" >&2
     exit 1
 }
@@ -22,8 +24,8 @@ say() { printf '\n== %d s: %s\n' "$SECONDS" "$*"; }
 
 # commands SECTION: the commands below a heading of the page, each after the host that its block names.
 commands() {
-    awk -v section="$1" '
-        /^```/ { host = $2; next }
+    awk -v section="$1" -v server="$server" '
+        /^```/ { host = $2 == "backup-1" ? server : $2; next }
         /^#+ / && !host { sub(/^#+ /, ""); is_inside = $0 == section }
         is_inside && host { print host, $0 }' docs/getting-started/install.md
 }
@@ -102,14 +104,43 @@ undo_each_step() {
     ends kvm-1 0 'tresor setup --yes'
 }
 
+# A backup server, and two hypervisors that do not see its disks.
+backup_server() {
+    local host
+    server=backup-1
+    deploy/debian/build.sh "$binary" "$WORK/share"
+    boot kvm-1 kvm-2 backup-1
+    on backup-1 'mkdir /srv/backup /var/disks; mount --bind /var/disks /srv/backup'
+    install_guest
+    follow 'The backup server' 5
+    follow 'Each hypervisor' 2
+    on kvm-2 "apt-get install --yes /srv/tresor_*.deb; echo '$token' >token; tresor setup hypervisor --join backup-1:7420 --token-file token --yes"
+    follow 'Protect a VM' 1
+    follow 'Check the result' 4
+    on kvm-1 'virsh destroy web'
+    follow 'Restore and drill' 2
+    on kvm-2 "qemu-img convert $images/web-2/vda.qcow2 /srv/back.raw"
+    debugfs -R 'cat /frozen' "$WORK/share/back.raw" | grep -q freeze || fail 'the restored disk lacks what the guest wrote at its freeze'
+
+    say 'instant recovery on a source worker'
+    install_plain kvm-2 plain
+    await 'the VM is protected' on backup-1 'tresor item protect plain --machine plain --policy nightly'
+    on backup-1 'tresor backup --item plain; tresor restore plain --machine kvm-2:instant --start-now'
+    on kvm-2 "virsh destroy instant; qemu-io -c 'read -P 7 0 1M' $images/instant/vda.qcow2"
+    for host in kvm-1 kvm-2; do
+        ends $host 0 'tresor doctor'
+        ends $host 1 'ls -A /srv/backup | grep .'
+    done
+}
+
 cluster() {
     deploy/debian/build.sh "$binary" "$WORK/share"
     boot kvm-1 kvm-2
     install_guest
-    follow 'A new cluster' 5
-    ends kvm-1 0 "$(commands 'A new cluster' | grep -o 'tresor setup.*')" 'nothing changes'
+    follow 'Without a backup server' 5
+    ends kvm-1 0 "$(commands 'Without a backup server' | grep -o 'tresor setup.*')" 'nothing changes'
     follow 'Check the result' 4
-    follow 'More hypervisors' 3
+    follow 'More workers with full trust' 3
     on kvm-1 'virsh destroy web'
     follow 'Restore and drill' 2
     ends kvm-2 0 'ls /var/lib/libvirt/swtpm/$(virsh domuuid web-2)/tpm2; virsh dumpxml web-2' permall '<nvram'
@@ -192,6 +223,7 @@ packages() {
 }
 
 case ${2:-} in
+    server) backup_server ;;
     cluster | upgrade | packages) "$2" ;;
     *) sed -n '2,4p' "$0" | sed 's/^# \{0,1\}//' >&2; exit 2 ;;
 esac

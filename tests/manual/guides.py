@@ -9,7 +9,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[1] / "providers"))
 import world
 from guide import GUIDES, Guide, commands, type_command
-from kit import ROOT, main, sh, start, tresor, until
+from kit import ROOT, main, sh, start, start_cluster, tresor, until
 from locks import in_seconds
 
 # The blocks marked `not-run` need systemd, a package manager, a browser or a Proxmox node.
@@ -188,6 +188,28 @@ def proxmox():
         os.makedirs("/etc/cron.d", exist_ok=True)
         os.environ["HOME"] = str(Path.cwd())
         guide.follow()
+
+
+def long_gateways():
+    world.start_buckets("backups")
+    world.start_libvirt()
+    world.on_this_host("define a web")
+    start_cluster(**{"kvm-1": {}, "backup-1": {"TRESOR_MACHINES_URI": "off"}})
+    tresor("policy", "create", "nightly", "--retention", "last 9", "--yes")
+    direct = world.protect_vm("web")
+    for name in "secret.txt", "new-secret.txt":
+        Path(name).write_text(os.environ["AWS_SECRET_ACCESS_KEY"])
+    values = {"https://s3.example.org": "http://127.0.0.1:9000 --allow-http", "eu-1": "us-east-1", "AKIA…": "owner"}
+    with Guide("gateways", **values, **{"kvm-2": "kvm-1", "create main": "create far"}) as guide:
+        guide.follow()
+    through_gateway = tresor("backup", "--item", "web")
+    assert through_gateway["worker"] == "kvm-1" and through_gateway["point"] != direct
+    tresor("restore", direct, "--machine", "kvm-1:web-2", "--start-now")
+    disks = [re.search(r"vda +(\S+)", sh("virsh", "domblklist", name))[1] for name in ("web", "web-2")]
+    remove_vms("web", "web-2")
+    tresor("restore", "web", "--to", f"kvm-1:{Path.cwd()}/back.raw")
+    for disk in disks:
+        sh("qemu-img", "compare", "back.raw", disk)
 
 
 def long_stores():

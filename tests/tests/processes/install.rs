@@ -20,6 +20,12 @@ fn passes(scenario: &str) -> bool {
 
 #[test]
 #[ignore = "long tier"]
+fn long_a_backup_server_protects_restores_and_drills_for_hypervisors_without_a_store() {
+    assert!(passes("server"));
+}
+
+#[test]
+#[ignore = "long tier"]
 fn long_a_real_guest_is_protected_by_five_commands_and_the_doctor_names_each_undone_step() {
     assert!(passes("cluster"));
 }

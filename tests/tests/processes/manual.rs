@@ -27,6 +27,12 @@ fn long_the_guides_to_stores_keys_and_ransomware_work() {
 
 #[test]
 #[ignore = "long tier"]
+fn long_the_guide_to_gateways_works() {
+    run_case("manual/guides.py", "long_gateways");
+}
+
+#[test]
+#[ignore = "long tier"]
 fn long_the_guide_to_site_recovery_works() {
     run_case("manual/sites.py", "long_guide");
 }
