@@ -36,7 +36,7 @@ help: ## show this list
 	@echo "  make soak takes MINUTES=30 and ONLY=pattern. With SEED=number it replays a failure."
 	@echo "  make fuzz takes FUZZ_SECONDS=60 (for each target), ONLY=pattern and JOBS=number."
 	@echo "  make bench-year takes NIGHTS=365 and ONLY=pattern, such as 'files' or 'pgbench: format 2'."
-	@echo "  make bench-fleet takes ONLY=backups or ONLY=maintenance."
+	@echo "  make bench-fleet takes ONLY=backups, ONLY=maintenance or ONLY=gateways."
 	@echo "  make bench takes TOOLS=tresor,restic,borg ROUNDS=2 DISKS=folder. make bench-far takes DISK=path (a raw image)."
 
 env: ## print this file's settings for a shell, so that your own cargo commands reuse the same builds
@@ -149,7 +149,7 @@ bench-space: ## measure what it costs to free space (a year of backups, and 100 
 bench-fleet: ## measure 4, 16 and 64 real workers under bandwidth limits (needs root, 16 GB of memory, and half an hour)
 	@scripts/install-deps.sh build
 	cargo build --release --locked -p tresor -p tresor-benches --bin tresor --bin tresor-many-packs
-	@for part in $(or $(ONLY),backups maintenance); do \
+	@for part in $(or $(ONLY),backups maintenance gateways); do \
 		unshare --net --mount sh -c 'ip link set lo up && exec /usr/bin/python3 -B "$$@"' - benches/fleet/$$part.py $(PROGRAM) "$(CACHE)/bench" || exit; \
 	done
 
