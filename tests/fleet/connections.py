@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import signal
 import sys
 import time
 from pathlib import Path
@@ -39,9 +40,19 @@ def add_source():
     return source
 
 
-def memory_has(process, text):
-    with open(f"/proc/{process.pid}/mem", "rb") as memory:
-        for line in Path(f"/proc/{process.pid}/maps").read_text().splitlines():
+def memory_has(pid, text):
+    """The process is stopped meanwhile, so that its mappings stay."""
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        until("it has stopped", lambda: "(stopped)" in Path(f"/proc/{pid}/status").read_text())
+        return stopped_memory_has(pid, text)
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def stopped_memory_has(pid, text):
+    with open(f"/proc/{pid}/mem", "rb") as memory:
+        for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
             span, rights = line.split()[:2]
             first, end = (int(number, 16) for number in span.split("-"))
             if rights.startswith("rw"):
@@ -92,9 +103,14 @@ def long_rotation():
     tresor("restore", "web", "--to", f"hv:{Path.cwd()}/back.img")
     assert Path("back.img").read_bytes() == data
 
-    assert memory_has(started["one"], "secret-of-second") and not memory_has(source, "secret-of-")
+    tresor("serve", "web", "--worker", "one")
+    export = int(sh("pgrep", "-f", "worker serve --home"))
+    tresor("connection", "rotate", BUCKET, *user("third"))
+    until("the export has the new secret before it needs it", lambda: memory_has(export, "secret-of-third"))
+
+    assert memory_has(started["one"].pid, "secret-of-third") and not memory_has(source.pid, "secret-of-")
     said = json.dumps([tresor("connection", "list"), tresor("audit", "list")]) + sh("tresor", "export")
-    assert "second" in said and "secret-of-" not in said
+    assert "third" in said and "secret-of-" not in said
     for folder in "coordinator", "one", "hv", "minio/vaults":
         assert not any(b"secret-of-" in file.read_bytes() for file in Path(folder).rglob("*") if file.is_file()), folder
 

@@ -17,7 +17,7 @@ use tresor_coordinator::view::config::FILE_BYTES_MAX;
 use tresor_coordinator::view::expiry;
 use tresor_proto::v1::{self, config_request::Request};
 use tresor_vocabulary::failure::Kind;
-use tresor_vocabulary::values::{ConfigAction, ConfigKind};
+use tresor_vocabulary::values::{ConfigAction, ConfigKind, Role};
 use tresor_vocabulary::{durable, human};
 
 use crate::config_files::ConfigFiles;
@@ -98,11 +98,23 @@ fn method(request: &Request) -> &'static str {
     }
 }
 
+fn offers_receivers(request: &Request) -> bool {
+    matches!(request, Request::AddRule(added) if added.rule.iter().any(|rule| !rule.offered_receivers.is_empty()))
+}
+
 /// Names the first change that the caller's role may not make.
 async fn forbidden(cluster: &Cluster, changes: &[v1::ConfigChange]) -> Result<Option<String>, CliError> {
     let me = cluster.who_am_i(Default::default()).await?;
     Ok(changes.iter().find_map(|change| {
         let mut requests = change.requests.iter().flat_map(|request| &request.request);
+        // A changed rule is removed first, so a later refusal would lose it.
+        if Role::of(&me.role).is_some_and(|role| role != Role::Admin) && requests.clone().any(offers_receivers) {
+            return Some(format!(
+                "the role {} may not {}; only an admin may offer a receiver",
+                me.role,
+                title(change)
+            ));
+        }
         let denied = requests.find_map(|request| me.denied.iter().find(|denied| denied.method == method(request)))?;
         Some(format!(
             "the role {} may not {}; that needs {}",
@@ -115,6 +127,13 @@ async fn forbidden(cluster: &Cluster, changes: &[v1::ConfigChange]) -> Result<Op
 
 async fn send(app: &App, cluster: &Cluster, request: Request, secrets: &Secrets) -> Result<(), CliError> {
     let secret = |name: &String| secrets.contents.get(name).cloned().unwrap_or_default();
+    let warn = |item: v1::Item| {
+        let name = item.spec.unwrap_or_default().name;
+        for warning in &item.warnings {
+            app.screen
+                .say(&human::plain(&format!("warning: item {name}: {warning}")));
+        }
+    };
     match request {
         Request::CreateVault(request) => {
             _ = Box::pin(wait_done(app, cluster, cluster.create_vault(request).await?)).await?;
@@ -133,8 +152,8 @@ async fn send(app: &App, cluster: &Cluster, request: Request, secrets: &Secrets)
         Request::CreatePolicy(request) => _ = cluster.create_policy(request).await?,
         Request::UpdatePolicy(request) => _ = cluster.update_policy(request).await?,
         Request::RemovePolicy(request) => _ = cluster.remove_policy(&request.name).await?,
-        Request::ProtectItem(request) => _ = cluster.protect_item(request).await?,
-        Request::UpdateItem(request) => _ = cluster.update_item(request).await?,
+        Request::ProtectItem(request) => warn(cluster.protect_item(request).await?),
+        Request::UpdateItem(request) => warn(cluster.update_item(request).await?),
         Request::SetItemDrills(request) => _ = cluster.set_item_drills(request).await?,
         Request::UnprotectItem(request) => _ = cluster.unprotect_item(request).await?,
         Request::AddRule(request) => _ = cluster.add_rule(request).await?,

@@ -159,7 +159,7 @@ async fn save(app: &App, cluster: &Cluster, request: SetConnectionRequest) -> Re
     let text = match (shown.stores.is_empty(), shown.outdated_workers.is_empty()) {
         (true, _) => format!("tested and saved the connection to {url}; no store uses it yet"),
         (false, true) if rotates => {
-            format!("all online workers use the new credentials of {url}; you can revoke the old ones")
+            format!("all online workers use the new credentials of {url}; you can revoke the old ones in a minute")
         }
         (false, true) => format!("tested and saved the connection to {url}; all online workers use it"),
         (false, false) => {

@@ -176,8 +176,8 @@ impl State {
         ))
     }
 
-    /// Describes how the backups of a VM or of disks go on in another vault, as a move would make them.
-    fn changes_vault(&self, former: ItemId, new: &ItemSpec) -> Option<Guarded> {
+    /// Describes how the backups of a VM or of disks go on as another item.
+    fn changes_to_other_item(&self, former: ItemId, new: &ItemSpec) -> Option<Guarded> {
         let old = &self.items.get(&former).filter(|_| self.clock.form >= DAMAGE_FORM)?.spec;
         let keeps_all = PolicySpec::default();
         let policy = |spec: &ItemSpec| {
@@ -186,12 +186,12 @@ impl State {
                 .map_or(&keeps_all, |row| &row.spec)
         };
         let rule = |spec: &ItemSpec| self.copy_rule(spec.policy?);
-        let vaults = format!(
-            "from vault {} to vault {}",
-            vault_name(self, old.vault),
-            vault_name(self, new.vault)
-        );
-        let detail = std::iter::once(vaults)
+        let (from, to) = (vault_name(self, old.vault), vault_name(self, new.vault));
+        let place = match old.vault == new.vault {
+            true => format!("to the new item {}, without its history", new.name),
+            false => format!("from vault {from} to vault {to}"),
+        };
+        let detail = std::iter::once(place)
             .chain(weakens(policy(old), policy(new)))
             .chain(self.changes_copies((policy(old), rule(old)), (policy(new), rule(new))));
         let detail = Vec::from_iter(detail).join(", and ");
@@ -201,7 +201,7 @@ impl State {
         ))
     }
 
-    /// Compares an item's new spec with its own past, and with the last protection of its VM or disks in another vault.
+    /// Compares an item's new spec with its own past, and with the last protection of its VM or disks by another item.
     fn changes_protection(
         &self,
         item: Option<ItemId>,
@@ -211,14 +211,14 @@ impl State {
         let own = item.and_then(|item| self.changes_item(item, new, machine));
         let elsewhere = self
             .taken_over(item, new, machine)
-            .and_then(|former| self.changes_vault(former, new));
+            .and_then(|former| self.changes_to_other_item(former, new));
         match (own, elsewhere) {
             (Some(own), Some(elsewhere)) => Some(guarded(&(own.0, elsewhere.0), format!("{}; {}", own.1, elsewhere.1))),
             (own, elsewhere) => own.or(elsewhere),
         }
     }
 
-    /// The item in another vault whose VM or disks an item begins to protect. An item that protects them already takes nothing over.
+    /// The other item whose VM or disks an item begins to protect. An item that protects them already takes nothing over.
     fn taken_over(&self, item: Option<ItemId>, new: &ItemSpec, machine: Option<&MachineSpec>) -> Option<ItemId> {
         let has_them = item
             .and_then(|item| Some((item, self.items.get(&item)?)))
@@ -227,7 +227,7 @@ impl State {
                 let has_disks = machine.is_some() || (&old.spec.host, &old.spec.disks) == (&new.host, &new.disks);
                 old.protected && at == machine.map(|machine| &machine.at) && has_disks
             });
-        (!has_them && self.clock.form >= DAMAGE_FORM).then(|| self.protection_elsewhere(new, machine))?
+        (!has_them && self.clock.form >= DAMAGE_FORM).then(|| self.protection_elsewhere(item, new, machine))?
     }
 
     /// Whether an inherited rule covers a guarded command: it could cost a vault that has brought the rule its points or protections.
@@ -336,11 +336,10 @@ impl State {
             C::SetPrices { .. } => whole(false),
             // ◆ A trusted worker can delete a vault's data. Less trust must not wait, because a host may be compromised.
             C::SetTrust { worker, trust } => whole(trust.exceeds(self.trust(*worker))),
-            // ◆ Another endpoint could receive all later backups. A first connection that no store uses yet changes nothing.
+            // ◆ Another endpoint could receive all later backups. That holds for a first one, too: a new store is approved only by its URL.
             C::SetConnection { url, connection } => {
-                let is_used = self.connection(url).is_some() || !self.connected_stores(url).is_empty();
                 let values = connection.as_ref().map(|row| (&row.settings, row.fingerprint));
-                is_used.then(|| guarded(&(url, values), ""))
+                Some(guarded(&(url, values), ""))
             }
             // A single restore needs no approval either.
             C::MassRestore(_) => whole(false),
@@ -386,9 +385,9 @@ impl State {
                 spec,
                 Some(machine),
             ),
-            // ◆ With a second item in another vault, the VM would still count as safe.
+            // ◆ With a second item, the VM would still count as safe.
             C::Unprotect { item } | C::DeclineMachine { item, .. } => {
-                self.changes_vault(*item, self.successor_of(*item)?)
+                self.changes_to_other_item(*item, self.successor_of(*item)?)
             }
             // Backups of an old copy would push the real points out.
             C::LocateItem { .. } => whole(true),

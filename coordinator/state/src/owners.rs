@@ -9,7 +9,9 @@ use tresor_vocabulary::ids::{ItemId, PolicyId, VaultId};
 use crate::State;
 use crate::command::{ItemSpec, MachineSpec};
 use crate::differences::{differences, pairs};
+use crate::rows::Job;
 use crate::tagged::Tagged;
+use crate::work::CopyPurpose;
 
 /// What an item gets with the entry that ends its move. So no backup in the new vault has the former owner's labels or copies.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +61,27 @@ impl State {
         }
     }
 
+    /// Forgets the settings of ended moves that name a policy. Refuses if such a move is still open.
+    pub(crate) fn release_moves_policy(&mut self, policy: PolicyId, name: &str) -> Result<(), Refusal> {
+        let naming = self.move_settings.iter().filter(|(_, row)| row.policy == Some(policy));
+        let items = Vec::from_iter(naming.map(|(item, _)| *item));
+        let is_open_move = |job: &Job| {
+            let moved = job
+                .spec
+                .work
+                .backup_copy()
+                .filter(|copy| copy.purpose == CopyPurpose::Move);
+            !job.state.is_final() && moved.is_some_and(|copy| items.contains(&copy.source))
+        };
+        if let Some((job, _)) = self.jobs.iter().find(|(_, job)| is_open_move(job)) {
+            return Err(Refusal::held(format!("job {job} moves an item to policy {name}")));
+        }
+        for item in items {
+            self.move_settings.remove(&item);
+        }
+        Ok(())
+    }
+
     pub(crate) fn describe_move_settings(&self, item: Option<ItemId>, settings: &MoveSettings) -> String {
         let Some(old) = item.and_then(|item| self.items.get(&item)).map(|row| &row.spec) else {
             return String::new();
@@ -92,10 +115,15 @@ impl State {
         items
     }
 
-    /// The unprotected item in another vault that has protected the same VM or disks last.
+    /// The unprotected item that has protected the same VM or disks last, unless that is `own`.
     ///
-    /// ◆ Without this, one operator could unprotect a VM, and protect it in a vault without its history, copies and locks.
-    pub fn protection_elsewhere(&self, spec: &ItemSpec, machine: Option<&MachineSpec>) -> Option<ItemId> {
+    /// ◆ Without this, one operator could unprotect a VM, and protect it as another item without its history, copies and locks.
+    pub fn protection_elsewhere(
+        &self,
+        own: Option<ItemId>,
+        spec: &ItemSpec,
+        machine: Option<&MachineSpec>,
+    ) -> Option<ItemId> {
         let newest = |item: ItemId| Some((self.points.get(&self.points_of(item).next()?)?.time, item));
         let (_, last) = self
             .items_of_same_source(spec, machine)
@@ -103,16 +131,18 @@ impl State {
             .filter_map(newest)
             .max()?;
         let row = self.items.get(&last)?;
-        (!row.protected && row.spec.vault != spec.vault).then_some(last)
+        (!row.protected && own != Some(last)).then_some(last)
     }
 
-    /// The item in another vault that would be left to protect the same VM or disks, if this one were unprotected.
+    /// The other item that would be left to protect the same VM or disks, if this one were unprotected.
     pub(crate) fn successor_of(&self, item: ItemId) -> Option<&ItemSpec> {
         let row = self.items.get(&item).filter(|row| row.protected)?;
         self.points_of(item).next()?;
         let same = self.items_of_same_source(&row.spec, self.machines.get(&item).map(|row| &row.spec));
-        let mut others = same.into_iter().filter_map(|other| self.items.get(&other));
-        let other = others.find(|other| other.protected && other.spec.vault != row.spec.vault)?;
-        Some(&other.spec)
+        let mut others = same
+            .into_iter()
+            .filter(|other| *other != item)
+            .filter_map(|other| self.items.get(&other));
+        Some(&others.find(|other| other.protected)?.spec)
     }
 }

@@ -102,6 +102,7 @@ impl State {
         }
         self.check_not_offered(id, &name)?;
         self.check_unruled(&format!("policy {name}"), |rule| rule.policy == id)?;
+        self.release_moves_policy(id, &name)?;
         self.views.policy_names.remove(&name);
         self.policies.remove(&id);
         self.together.remove(&id);

@@ -136,8 +136,12 @@ fn ended_protections(state: &State, old: &ItemSpec, new: &ItemSpec, former: Form
         _ => {}
     }
     if former == Former::Stays {
+        let cure = match old.vault == new.vault {
+            true => "its name would continue them",
+            false => "`tresor item move` would take them along",
+        };
         ended.push(format!(
-            "the earlier points stay with item {} in vault {from}; `tresor item move` would take them along",
+            "the earlier points stay with item {} in vault {from}; {cure}",
             old.name
         ));
     }
@@ -163,7 +167,9 @@ pub fn of_move(
     let old = &found(state.items().get(&item), "item", item)?.spec;
     let new = settings.apply(old, vault);
     let mut change = compare(state, (item, old), &new, Former::Continues, now);
-    if settings.changes_policy && copy_vault(state, &new) == Some(vault) {
+    if let Some(why) = state.copies_block_move(item, vault) {
+        change.refusal = why;
+    } else if settings.changes_policy && copy_vault(state, &new) == Some(vault) {
         change.refusal = String::from("the new policy sends its backup copies into the new vault");
         change.hint = String::from("choose another policy");
     }
@@ -183,7 +189,7 @@ pub fn warnings(state: &State, command: &Command, now: Time) -> Vec<String> {
         Command::UpdateItem { item, spec, .. } | Command::SetMachine { item, spec, .. } => (Some(*item), spec, None),
         _ => return Vec::new(),
     };
-    let elsewhere = machine.and_then(|machine| state.protection_elsewhere(new, machine));
+    let elsewhere = machine.and_then(|machine| state.protection_elsewhere(own, new, machine));
     let former = if elsewhere.is_some() {
         Former::Stays
     } else {

@@ -2,6 +2,8 @@
 //!
 //! ◆ A store with its own secret gets no credential from there. It would otherwise receive the session token of another account.
 
+use object_store::ClientConfigKey;
+
 use super::StoreConfig;
 
 /// What a variable sets.
@@ -9,6 +11,9 @@ use super::StoreConfig;
 enum Setting {
     /// The name that belongs to a secret.
     KeyId,
+    /// A fixed key or token.
+    Secret,
+    /// How to get the credentials of the host's role.
     Credential,
     Encryption,
     Other,
@@ -16,10 +21,9 @@ enum Setting {
 
 const KEY_IDS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AZURE_STORAGE_ACCOUNT_NAME"];
 const ENCRYPTION_WORDS: [&str; 2] = ["ENCRYPTION", "_SSE_"];
-const CREDENTIAL_WORDS: [&str; 21] = [
-    "_KEY",
+const SECRET_WORDS: [&str; 4] = ["_KEY", "SECRET", "_SAS_", "BEARER"];
+const CREDENTIAL_WORDS: [&str; 17] = [
     "TOKEN",
-    "SECRET",
     "CREDENTIAL",
     "ROLE_",
     "_STS",
@@ -34,9 +38,7 @@ const CREDENTIAL_WORDS: [&str; 21] = [
     "AZURE_CLI",
     "FABRIC_",
     "SERVICE_ACCOUNT",
-    "_SAS_",
     "CONTAINER_AUTH",
-    "BEARER",
     "FEDERATED",
 ];
 
@@ -45,6 +47,7 @@ fn setting_of(variable: &str) -> Setting {
     match variable {
         _ if KEY_IDS.contains(&variable) => Setting::KeyId,
         _ if has_any(&ENCRYPTION_WORDS) => Setting::Encryption,
+        _ if has_any(&SECRET_WORDS) || variable.ends_with("_TOKEN") => Setting::Secret,
         _ if has_any(&CREDENTIAL_WORDS) => Setting::Credential,
         _ => Setting::Other,
     }
@@ -54,7 +57,8 @@ fn applies(variable: &str, config: &StoreConfig) -> bool {
     let has_secret = config.secret_access_key.is_some();
     match setting_of(variable) {
         // The store's own id replaces it.
-        Setting::KeyId => true,
+        Setting::KeyId => !config.is_complete,
+        Setting::Secret => !has_secret && !config.is_complete,
         Setting::Credential => !has_secret,
         Setting::Encryption => {
             let is_elsewhere = has_secret && config.endpoint.is_some();
@@ -62,6 +66,12 @@ fn applies(variable: &str, config: &StoreConfig) -> bool {
         }
         Setting::Other => !config.is_complete,
     }
+}
+
+/// Whether an option of the HTTP client applies to a store. A connection takes only the host's proxy, and never a weaker check of TLS.
+pub(super) fn client_option_applies(key: ClientConfigKey, config: &StoreConfig) -> bool {
+    use ClientConfigKey::{ProxyCaCertificate, ProxyExcludes, ProxyUrl};
+    !config.is_complete || matches!(key, ProxyUrl | ProxyCaCertificate | ProxyExcludes)
 }
 
 /// Makes a client's builder from the variables with this prefix that apply to a store.
@@ -112,7 +122,13 @@ mod tests {
         let mut config = StoreConfig::default();
         assert_eq!(applied(&config), [0, 1, 2, 3, 4, 5, 6]);
         config.is_complete = true;
-        assert_eq!(applied(&config), [0, 1, 2, 3]);
+        assert_eq!(applied(&config), [3]);
+        assert!(applies("AWS_WEB_IDENTITY_TOKEN_FILE", &config) && applies("AWS_ROLE_ARN", &config));
+        assert!(client_option_applies(ClientConfigKey::ProxyUrl, &config));
+        assert!(!client_option_applies(
+            ClientConfigKey::AllowInvalidCertificates,
+            &config
+        ));
         (config.is_complete, config.secret_access_key) = (false, Some(Secret::new("own")));
         assert_eq!(applied(&config), [0, 4, 5, 6]);
         config.endpoint = Some(String::from("https://minio.example"));

@@ -51,7 +51,7 @@ fn client(config: &StoreConfig, trust: &ExtraRoots, environment: &str) -> Result
         let key = key
             .strip_prefix(environment)
             .and_then(|key| key.to_ascii_lowercase().parse::<ClientConfigKey>().ok());
-        if let Some(key) = key {
+        if let Some(key) = key.filter(|key| super::environment::client_option_applies(*key, config)) {
             options = options.with_config(key, value);
         }
     }

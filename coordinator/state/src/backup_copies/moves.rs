@@ -59,6 +59,16 @@ impl State {
         verified.find(|id| self.is_current(*id) && self.points.get(id).is_some_and(|row| !row.harmed))
     }
 
+    /// Why an item's present copy rule forbids a move. That rule goes on during the move, whatever policy follows it.
+    #[doc(hidden)]
+    pub fn copies_block_move(&self, item: ItemId, vault: VaultId) -> Option<String> {
+        self.copy_rule_of(item).filter(|(rule, _)| rule.vault == vault)?;
+        let name = &self.items.get(&item)?.spec.name;
+        Some(format!(
+            "the backup copies of {name} go into that vault; give the item another policy first"
+        ))
+    }
+
     pub(crate) fn check_move(&self, source: ItemId, target: ItemId, vault: VaultId) -> Result<(), Refusal> {
         let item = self.items.known("item", &source)?;
         let name = &item.spec.name;
@@ -78,10 +88,8 @@ impl State {
                 plan.name
             )));
         }
-        if self.copy_rule_of(source).is_some_and(|(rule, _)| rule.vault == vault) {
-            return Err(Refusal::held(format!(
-                "the backup copies of {name} go into that vault; give the item another policy first"
-            )));
+        if let Some(why) = self.copies_block_move(source, vault) {
+            return Err(Refusal::held(why));
         }
         if !item.protected {
             return Ok(());

@@ -1,7 +1,11 @@
-//! The two-person rule follows a VM or its disks into another vault.
+//! The two-person rule follows a VM or its disks to another item.
 
 use super::*;
 use crate::damage::DAMAGE_FORM;
+use crate::extensions::Extension;
+use crate::owners::MoveSettings;
+use crate::tagged::Tagged;
+use crate::work::{BackupCopyJob, CopyPurpose};
 
 const OTHER: VaultId = VaultId([0x78; 16]);
 
@@ -39,6 +43,25 @@ fn the_same_disks_in_another_vault_need_an_approval_in_either_order() {
 }
 
 #[test]
+fn the_same_disks_under_another_name_need_it_in_one_vault_too() {
+    let protect_as = |name: &str| Command::Protect {
+        item: item_id(9),
+        spec: ItemSpec {
+            name: name.to_owned(),
+            ..item_spec("web", VAULT)
+        },
+        also: true,
+    };
+    let mut bench = two_vaults(DAMAGE_FORM);
+    bench.does(Command::Unprotect { item: ITEM });
+    assert!(bench.is_guarded(protect_as("renamed")) && !bench.is_guarded(protect_as("web")));
+
+    let mut bench = two_vaults(DAMAGE_FORM);
+    bench.does(protect_as("second"));
+    assert!(bench.is_guarded(Command::Unprotect { item: ITEM }));
+}
+
+#[test]
 fn an_item_that_changes_to_those_disks_needs_it_too() {
     let mut bench = two_vaults(DAMAGE_FORM);
     let item = item_id(9);
@@ -57,4 +80,23 @@ fn entries_of_released_log_versions_replay_as_they_did() {
     let mut bench = two_vaults(DAMAGE_FORM - 1);
     bench.does(Command::Unprotect { item: ITEM });
     assert!(!bench.is_guarded(protect_elsewhere("web")));
+}
+
+#[test]
+fn the_policy_of_a_move_stays_while_it_is_open_and_blocks_no_later_move() {
+    let (mut bench, policy) = (two_vaults(DAMAGE_FORM), PolicyId([0x32; 16]));
+    let spec = policy_spec("thin");
+    bench.does(Command::CreatePolicy { policy, spec });
+    let work = BackupCopyJob::new(&bench.state, point_id(1), OTHER, CopyPurpose::Move).unwrap();
+    let queue = Command::Enqueue(JobSpec::at_once(OTHER, Work::BackupCopy(work), bench.now));
+    let settings = MoveSettings {
+        changes_policy: true,
+        policy: Some(policy),
+        ..MoveSettings::default()
+    };
+    let job = JobId(bench.made(PERSON, queue.clone().extended(Some(Extension::Move(Tagged(settings))))));
+    bench.refuses(PERSON, Command::RemovePolicy { policy });
+    bench.does(Command::Cancel { job });
+    bench.does(Command::RemovePolicy { policy });
+    bench.does(queue);
 }

@@ -40,9 +40,13 @@ impl Bench {
 
     pub(super) fn source(&mut self, name: &str) -> WorkerId {
         let worker = self.worker(name, 2);
+        self.make_source(worker);
+        worker
+    }
+
+    pub(super) fn make_source(&mut self, worker: WorkerId) {
         self.upgrade_workers();
         self.does(set_trust(worker, SOURCE));
-        worker
     }
 
     pub(super) fn protect_vm(&mut self, item: ItemId, vault: VaultId) {
@@ -168,14 +172,14 @@ fn a_connection_reaches_only_trusted_workers_and_its_changes_need_an_approval() 
     let (mut bench, trusted) = current();
     let (source, limited, far) = (bench.source("hv1"), bench.worker("g2", 1), VaultId([0x77; 16]));
     bench.upgrade_workers();
-    assert!(!bench.is_guarded(connect("s3://remote")));
+    assert!(bench.is_guarded(connect("s3://remote")));
     bench.does(connect("s3://remote"));
     bench.does(Command::AddVault(VaultSpec {
         url: String::from("s3://remote/far"),
         ..vault_spec(far, "far")
     }));
     assert!(bench.is_guarded(connect("s3://remote")) && bench.is_guarded(connect("s3://remote/far")));
-    assert!(!bench.is_guarded(connect("s3://remote/fa")));
+    assert!(bench.state.connected_stores("s3://remote/fa").is_empty());
     for (vault, gets) in [(VAULT, false), (far, true)] {
         let vaults = Some([vault].into());
         bench.does(set_trust(

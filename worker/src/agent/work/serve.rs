@@ -127,7 +127,7 @@ impl<'a> PointServer<'a> {
     /// Keeps the point exported until the job is stopped, and restarts the process if it dies. `found` is an existing connection to it.
     pub(super) async fn keep(&self, mut found: Option<Client>) -> Result<(), JobError> {
         let stop = self.job.stop.token();
-        let mut short = 0;
+        let (mut short, connections) = (0, self.connection_versions());
         loop {
             let mut client = match found.take() {
                 Some(client) => client,
@@ -151,6 +151,10 @@ impl<'a> PointServer<'a> {
                     () = stop.cancelled() => return Ok(()),
                     () = tokio::time::sleep(LOOK) => self.note_loan().and_then(|()| self.note_removed())?,
                 }
+                // The next attempt gives the process the new credentials, before the old ones are revoked.
+                if self.connection_versions() != connections {
+                    self.job.stop.stop(StopCause::Renewed);
+                }
             }
             // The process may also be alive, but of another version that this worker does not understand.
             short = if begun.elapsed() < LIFE_MIN { short + 1 } else { 0 };
@@ -159,6 +163,12 @@ impl<'a> PointServer<'a> {
             }
             tracing::warn!("the process that serves the point has died; beginning another one");
         }
+    }
+
+    fn connection_versions(&self) -> Vec<Option<u64>> {
+        let (vault, connections) = (&self.job.lease.vault, self.job.coordinator.connections());
+        let urls = vault.stores.iter().map(|store| &store.url).chain([&vault.url]);
+        urls.map(|url| Some(connections.of(url)?.version)).collect()
     }
 
     /// Answers the process's requests until it exits.
