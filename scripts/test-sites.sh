@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs one story of site recovery with two real clusters and libvirt daemons. It uses only its own namespaces.
-# Usage, as root: test-sites.sh PROGRAM devices|pace|buckets|random. KEEP=folder keeps the files. SEED and VMS choose the random VMs.
+# Usage, as root: test-sites.sh PROGRAM devices|pace|buckets|sources|random. KEEP=folder keeps the files. SEED and VMS choose the random VMs.
 set -euo pipefail
 [ "${3:-}" = isolated ] || exec unshare --net --pid --fork --kill-child --mount-proc "$0" "$(realpath "$1")" "$2" isolated
 
@@ -12,7 +12,7 @@ chmod 755 "$WORK"
 # shellcheck source=scripts/machines/random-vms.sh
 . "$here/random-vms.sh"
 cd "$WORK"
-trap '[ $? = 0 ] || { echo "failed: $BASH_COMMAND"; tail -n 25 "$WORK"/?-worker.log; }; burn a; burn b; release_devices; [ "${KEEP:-}" ] || rm -rf "$WORK"' EXIT
+trap '[ $? = 0 ] || { echo "failed: $BASH_COMMAND"; tail -n 25 "$WORK"/?-{worker,gateway}.log 2>/dev/null || true; }; burn a; burn b; release_devices; [ "${KEEP:-}" ] || rm -rf "$WORK"' EXIT
 
 at() { echo "\$ tresor --cluster site-$* ($SECONDS s)" && tresor --cluster "site-$1" "${@:2}"; }
 runs() { [ "$(inside "$1" virsh -q domstate "$2")" = running ]; }
@@ -213,6 +213,72 @@ buckets() {
     await "the new point is locked" holds b '.immutable_until | length > 0' point show db
 }
 
+# start_gateway SITE [OPTION…]
+start_gateway() {
+    local site
+    site=$(number "$1")
+    daemon "$1" gateway worker start --serve-address "127.0.$site.8:775$site" --metrics-address "127.0.$site.8:7731" "${@:2}" &
+    disown
+}
+
+# harden SITE: a gateway joins. The hypervisor becomes a source worker, and loses both stores.
+harden() {
+    tresor --cluster "site-$1" --json --quiet cluster join-token create --role worker | jq -r .token >"$1-gateway.token"
+    start_gateway "$1" --name "$1-gateway" --join "127.0.$(number "$1").1:7700" --token-file "$WORK/$1-gateway.token"
+    await "site $1 has a gateway" holds "$1" '[.workers[].state] == ["ready", "ready"]' worker list
+    at "$1" worker trust "$1-kvm" source
+    disconnect "$1" a
+    disconnect "$1" b
+}
+
+sources() {
+    define a db
+    define a web
+    for site in a b; do
+        start_cluster $site 1
+        harden $site
+    done
+    make_vault a b shop
+    protect a shop db web
+    for site in a b; do printf '#!/bin/sh\n' | install -D /dev/stdin $site/etc/tresor/hooks/up; done
+    apply a shop '[[step]]' "start = ['db']" "checks = ['hook:up']" 'replica = true' '[[step]]' "start = ['web']" "checks = ['hook:up']"
+    pair a b shop
+    await "both sites are ready" is_shown a shop
+    at b recovery drill shop
+
+    for vm in db web; do write a $vm 1; done
+    at b recovery failover shop --from site-a --yes
+    for vm in db web; do write b $vm 2; done
+    await "both sites are ready again" is_shown b shop
+    await "the released disks are a warm replica" holds a '.machines[] | select(.name == "db").replica != ""' recovery show shop
+    at a recovery failback shop --from site-b --yes
+    await "both sites are ready once more" is_shown a shop
+    for vm in db web; do has a $vm 2; done
+    at a vault verify shop --level all
+
+    burn a
+    at b recovery failover shop --now --yes
+    for vm in db web; do
+        has b $vm 1
+        has b $vm 2
+    done
+    await "a backup works without the other site" at b --vault shop backup --item db
+    holds b 'tostring | contains("unconfirmed") | not' status
+
+    echo "Site a returns. It is fenced, and saves its old disks after the failback."
+    at b recovery commit shop
+    boot a
+    connect a b
+    start_gateway a
+    start_cluster a 1
+    disconnect a a
+    disconnect a b
+    await "site b replicates to site a" holds b '.state == "ready"' recovery show shop
+    await "both sites are ready after the fire" is_shown b shop
+    at a recovery failback shop --from site-b --yes
+    await "the old disks are held points" holds a '[.machines[].old_disks[] | select(endswith("(saved)"))] | length == 2' recovery show shop
+}
+
 # guest_has SITE VM BYTE BLOCK: a block of the guest's first disk has this byte. QEMU reports a mismatch only in its log.
 guest_has() {
     io "$1" "$2" "read -q -P $3 $4M 4k" >/dev/null
@@ -336,6 +402,7 @@ case $2 in
 devices) devices ;;
 pace) pace ;;
 buckets) buckets ;;
+sources) sources ;;
 random) random ;;
 *) exit 2 ;;
 esac

@@ -32,10 +32,12 @@ connect() { inside "$1" mount --bind "$WORK/store-$2" "/run/store-$2"; }
 disconnect() { inside "$1" umount --lazy "/run/store-$2"; }
 
 # daemon SITE NAME ARGUMENT…: runs Tresor with the rights that the shipped units give a worker that restores.
+# The name `gateway` stands for another host: it has no libvirt, and keeps the stores that the site has at its start.
 daemon() {
-    local rights=+dac_read_search,+dac_override,+chown,+fowner
-    inside "$1" setpriv --reuid=tresor --regid=tresor --groups=libvirt,libvirt-qemu --inh-caps=$rights --ambient-caps=$rights \
-        env "TRESOR_HOME=/var/lib/tresor/$2" TRESOR_MACHINES_URI=qemu:///system HOME=/var/lib/tresor TMPDIR=/run/tresor-worker /run/tresor "${@:3}" >>"$WORK/$1-$2.log" 2>&1
+    local rights=+dac_read_search,+dac_override,+chown,+fowner uri=qemu:///system other_host=()
+    [ "$2" != gateway ] || uri=off other_host=(unshare --mount)
+    inside "$1" "${other_host[@]}" setpriv --reuid=tresor --regid=tresor --groups=libvirt,libvirt-qemu --inh-caps=$rights --ambient-caps=$rights \
+        env "TRESOR_HOME=/var/lib/tresor/$2" TRESOR_MACHINES_URI=$uri HOME=/var/lib/tresor TMPDIR=/run/tresor-worker /run/tresor "${@:3}" >>"$WORK/$1-$2.log" 2>&1
 }
 
 # boot SITE: powers the host on. It reaches only its own store.

@@ -61,7 +61,7 @@ boot() {
         echo $! >"$WORK/$name/pid"
     done
     for name; do
-        await "$name has booted" on "$name" 'systemctl is-active multi-user.target'
+        await "$name has booted" on "$name" 'systemctl is-active multi-user.target' || { cat "$WORK/$name/console" >&2 && return 1; }
         # udev does this on a real host.
         on "$name" 'chmod 666 /dev/net/tun'
     done

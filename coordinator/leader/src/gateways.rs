@@ -47,6 +47,16 @@ pub(crate) fn has_gateway(
     candidates(state, vault, needs).any(|(id, ..)| presence.is_present(state, id, now_ms))
 }
 
+/// The names of the vaults in which a source worker's backups would wait for a gateway.
+pub fn vaults_without_gateway(state: &State, presence: &Presence, worker: WorkerId, now_ms: u64) -> Vec<String> {
+    let trust = state.trust(worker);
+    let lacks_gateway = |vault: VaultId| {
+        trust.is_source && trust.covers(vault) && !has_gateway(state, presence, (vault, StoreRequirement::Any), now_ms)
+    };
+    let vaults = state.vaults().iter().filter(|(id, _)| lacks_gateway(**id));
+    vaults.map(|(_, vault)| vault.spec.name.clone()).collect()
+}
+
 /// The gateways for a job, the best first. Offline ones come last, because they may return while the job runs.
 ///
 /// `seed` differs between jobs, and orders the equally good gateways. So they share the load.

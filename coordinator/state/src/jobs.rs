@@ -216,7 +216,12 @@ impl State {
         self.end_copy(id, state);
         self.end_mass_items(id);
         for _ in 0..self.views.ended.len().saturating_sub(ENDED_JOBS_MAX).min(2) {
-            if let Some(&(_, oldest)) = self.views.ended.first() {
+            if let Some(&(_, oldest)) = self
+                .views
+                .ended
+                .iter()
+                .find(|(_, job)| !self.grants_detached_reads(*job))
+            {
                 self.forget_job(oldest);
             }
         }

@@ -9,7 +9,7 @@ use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_site::SiteTask;
 use tresor_proto::protocol_level::GATEWAYS;
 use tresor_vocabulary::failure;
-use tresor_vocabulary::ids::{ItemId, TokenId, VaultId, WorkerId};
+use tresor_vocabulary::ids::{ItemId, JobId, PointId, TokenId, VaultId, WorkerId};
 use tresor_vocabulary::values::TrustLevel;
 
 use crate::State;
@@ -150,6 +150,61 @@ impl State {
             | Work::Batch(_)
             | Work::BackupCopy(_) => Some(Distrust::Work),
         }
+    }
+
+    /// Whether a source worker's report on a VM of a recovery plan counts. `old_term` is the term of the old disks that it names.
+    ///
+    /// ◆ A false replica would bring a foreign VM to that host. False old disks would become a point, which a later term would put first.
+    pub fn believes_source_on(&self, job: JobId, item: ItemId, old_term: Option<u64>) -> bool {
+        let known = self
+            .jobs
+            .get(&job)
+            .and_then(|job| Some((job.spec.work.site()?, self.sites.get(&job.spec.vault)?)));
+        let Some((job, site)) = known else {
+            return false;
+        };
+        let is_there = |host: &String| *host == job.host;
+        let has_had_it = || {
+            self.location(item).is_some_and(|location| is_there(&location.worker))
+                || self.confirmed_host(item) == Some(&job.host)
+                || site.replicas.get(&item).is_some_and(|replica| is_there(&replica.host))
+                || site
+                    .run
+                    .iter()
+                    .filter_map(|run| run.machines.get(&item))
+                    .any(|vm| is_there(&vm.host))
+                || site
+                    .old_disks
+                    .keys()
+                    .any(|(other, _, host)| *other == item && is_there(host))
+        };
+        // Every host is asked to fence all VMs. Other tasks have only the VMs that the cluster has chosen for their host.
+        job.machines.iter().any(|(asked, _)| *asked == item)
+            && old_term.is_none_or(|term| term <= site.term())
+            && (job.task != SiteTask::Fence || has_had_it())
+    }
+
+    /// Whether a source worker's detached process may keep a point from its deletion: its job has named both.
+    pub fn believes_source_reads(&self, worker: WorkerId, job: JobId, point: PointId) -> bool {
+        let is_of_job = self.jobs.get(&job).is_some_and(|job| {
+            job.spec.work.point() == Some(point) && job.attempts.iter().any(|attempt| attempt.worker == worker)
+        });
+        is_of_job
+            || self
+                .detached_reads(worker)
+                .is_some_and(|points| points.contains(&point))
+    }
+
+    /// ◆ Whether a source worker's export still needs an ended job's row. Gateways serve it only by that row, and a VM may run on it.
+    pub(crate) fn grants_detached_reads(&self, job: JobId) -> bool {
+        let is_read = || {
+            let work = &self.jobs.get(&job)?.spec.work;
+            let source = self
+                .worker_named(work.host()?)
+                .filter(|worker| self.is_source(*worker))?;
+            Some(work.outlives_attempts() && self.detached_reads(source)?.contains(&work.point()?))
+        };
+        is_read().unwrap_or(false)
     }
 
     pub(crate) fn check_trusted(&self, worker: WorkerId, spec: &JobSpec) -> Result<(), Refusal> {

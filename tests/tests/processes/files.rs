@@ -77,6 +77,25 @@ fn long_a_worker_hands_single_files_over_also_after_it_was_killed() {
 
 #[test]
 #[ignore = "long tier"]
+fn long_a_source_worker_hands_single_files_over() {
+    if image_or_skipped().is_none() {
+        return;
+    }
+    let mut cluster = Cluster::start(1);
+    cluster.add_worker("g1");
+    cluster.add_source("hv1");
+    cluster.make_vault();
+    let bytes = disk(&cluster, &[("srv/index", "hello")]);
+    cluster.protect_on("web", "hv1", &bytes);
+    cluster.job_is(cluster.begin_backup("web"), "done");
+
+    let to = cluster.text("back");
+    cluster.verb(&["files", "get", "web", "/srv/index", "--to", &to, "--worker", "hv1"]);
+    assert_eq!(std::fs::read_to_string(cluster.path("back/index")).unwrap(), "hello");
+}
+
+#[test]
+#[ignore = "long tier"]
 fn long_paths_follow_bind_mounts_and_need_no_name_of_the_only_file_system() {
     if image_or_skipped().is_none() {
         return;

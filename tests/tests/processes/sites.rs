@@ -48,3 +48,9 @@ fn long_a_real_qemu_moves_between_locked_buckets_under_a_key_manager() {
 fn long_a_real_qemu_with_random_devices_comes_back_as_its_previews_said() {
     run_story("random");
 }
+
+#[test]
+#[ignore = "long tier"]
+fn long_a_real_qemu_moves_between_source_workers() {
+    run_story("sources");
+}

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use tresor_proto::v1;
 use tresor_storage::bounds::SEGMENT;
 use tresor_storage::recipe::Tree;
-use tresor_storage::vault::VaultReader;
-use tresor_storage::verify::{self, Level, Scope};
+use tresor_storage::vault::{Vault, VaultReader};
+use tresor_storage::verify::{self, Finding, Level, Progress, Scope};
+use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_vocabulary::{durable, human};
 use tresor_worker_disk::source::DiskFormat;
 use tresor_worker_hypervisor::live::define::{self, VmRestore};
@@ -23,6 +24,7 @@ use tresor_worker_hypervisor::live::instant_restore;
 use tresor_worker_hypervisor::live::rehearsal::Rehearsals;
 use tresor_worker_hypervisor::live::secrets::VmSecrets;
 use tresor_worker_hypervisor::live::xml::Element;
+use tresor_worker_lease::gateway::Gateways;
 use tresor_worker_pipeline::files;
 
 use crate::notes::Replica;
@@ -33,6 +35,9 @@ use crate::{Result, SiteHost, Vm, at, fail, notes};
 const REPLICA_RESERVE: u64 = 64 << 20;
 /// The room in the worker's directory, for the notes of a start.
 const NOTES_RESERVE: u64 = 1 << 20;
+
+/// The vault's reader, and a source worker's gateways.
+type Reading<'a> = (&'a Arc<VaultReader>, Option<&'a Gateways>);
 
 /// What the VMs of a host need together.
 struct Needs {
@@ -75,14 +80,14 @@ fn demoted_volumes(start: &Promotion<'_>, plan: &Plan, replica: Option<&Replica>
 impl SiteHost<'_> {
     /// Reports what would keep the VMs from starting here. An unfinished check is a problem, too.
     pub async fn inspect(&self, vms: &[Vm], reader: &Arc<VaultReader>, report: &mut v1::SiteReport) {
-        if let Err(error) = self.try_inspect(vms, reader, report).await {
+        if let Err(error) = self.try_inspect(vms, (reader, None), report).await {
             report.problems.push(error.0);
         }
     }
 
     /// As [`Self::inspect`], but fails if a failover begins on this host meanwhile.
     #[doc(hidden)]
-    pub async fn try_inspect(&self, vms: &[Vm], reader: &Arc<VaultReader>, report: &mut v1::SiteReport) -> Result<()> {
+    pub async fn try_inspect(&self, vms: &[Vm], reading: Reading<'_>, report: &mut v1::SiteReport) -> Result<()> {
         let rehearsals = Rehearsals::of(&self.config, self.worker);
         let mut needs = Needs {
             space: BTreeMap::new(),
@@ -94,7 +99,7 @@ impl SiteHost<'_> {
             let inspected = tokio::select! {
                 biased;
                 () = rehearsals.cancelled() => return fail("a failover has cancelled the check"),
-                inspected = Box::pin(self.inspect_vm(vm, reader, &rehearsals, &mut needs, &mut found)) => inspected,
+                inspected = Box::pin(self.inspect_vm(vm, reading, &rehearsals, &mut needs, &mut found)) => inspected,
             };
             found.problems.extend(inspected.err().map(|error| error.0));
             let named = |text| format!("{}: {text}", vm.name);
@@ -127,7 +132,7 @@ impl SiteHost<'_> {
     async fn inspect_vm(
         &self,
         vm: &Vm,
-        reader: &Arc<VaultReader>,
+        (reader, gateways): Reading<'_>,
         rehearsals: &Rehearsals<'_>,
         needs: &mut Needs,
         found: &mut v1::SiteReport,
@@ -201,7 +206,7 @@ impl SiteHost<'_> {
                 rehearsed.bytes = streamed_bytes(&start, reader).await?;
             }
             if !rehearsed.has_data() {
-                check_data(vm, &start, reader).await?;
+                check_data(vm, point.point, (reader, gateways)).await?;
                 rehearsed.note_data();
                 self.remember(vm, &rehearsed);
             }
@@ -346,29 +351,41 @@ fn check_devices(
 }
 
 /// Fails unless this site's store lists every pack of the point.
-async fn check_data(vm: &Vm, start: &Promotion<'_>, reader: &Arc<VaultReader>) -> Result<()> {
-    let point = start.point.point;
+async fn check_data(vm: &Vm, point: PointId, (reader, gateways): Reading<'_>) -> Result<()> {
+    let missing = if let Some(gateways) = gateways {
+        let checked = gateways.check_point(point, false).await;
+        checked.or_else(|error| fail(format!("could not check point {point}: {error}")))?
+    } else {
+        let manifest = vm.point.map(|(_, manifest)| manifest);
+        let finding = missing_data(reader.vault(), (vm.item, point), manifest).await?;
+        finding.map(|finding| finding.what)
+    };
+    missing.map_or(Ok(()), |what| {
+        fail(format!(
+            "the store here cannot restore point {point}: {what}; `tresor vault store verify` at the primary repairs this store"
+        ))
+    })
+}
+
+/// Lists the packs of a point in a replica store, and returns the first finding that harms the point.
+#[doc(hidden)]
+pub async fn missing_data(
+    vault: &Arc<Vault>,
+    (item, point): (ItemId, PointId),
+    manifest: Option<[u8; 32]>,
+) -> tresor_storage::Result<Option<Finding>> {
     let options = verify::Options {
         scope: Scope::Point(point),
-        expected: vec![(vm.item, point)],
-        manifests: vm.point.into_iter().collect(),
+        expected: vec![(item, point)],
+        manifests: manifest.map(|manifest| (point, manifest)).into_iter().collect(),
         is_copy: true,
     };
-    let target = verify::Target::opened(Arc::clone(reader.vault()), None);
-    let report = Box::pin(verify::run_confirmed(
-        &target,
-        Level::Names,
-        &options,
-        &verify::Progress::default(),
-    ))
-    .await?;
-    if let Some(finding) = report.findings.iter().find(|finding| finding.harms.contains(&point)) {
-        return fail(format!(
-            "the store here cannot restore point {point}: {}; `tresor vault store verify` at the primary repairs this store",
-            finding.what
-        ));
-    }
-    Ok(())
+    let (target, progress) = (verify::Target::opened(Arc::clone(vault), None), Progress::default());
+    let report = Box::pin(verify::run_confirmed(&target, Level::Names, &options, &progress)).await?;
+    Ok(report
+        .findings
+        .into_iter()
+        .find(|finding| finding.harms.contains(&point)))
 }
 
 /// The bytes that each disk needs once it has streamed.

@@ -38,6 +38,8 @@ use tresor_worker_pipeline::control::manifests::read_logged;
 pub use autostart::guests_service;
 pub use checks::run_hook;
 pub use error::SiteError;
+#[doc(hidden)]
+pub use inspect::missing_data;
 pub use promote::{Promotion, started_from};
 
 type Result<T> = std::result::Result<T, SiteError>;

@@ -70,6 +70,13 @@ impl WorkerChecks {
         .await;
         let stores = match (targets.is_source, targets.peers.is_empty()) {
             (false, _) => stores,
+            (true, false) if !targets.vaults_without_gateway.is_empty() => vec![Check::Stores.failed(
+                format!(
+                    "it is a source worker, and no online gateway reaches these vaults: {}",
+                    targets.vaults_without_gateway.join(", ")
+                ),
+                "start a worker with full trust that reaches their stores",
+            )],
             (true, false) => vec![Check::Stores.ok("it is a source worker, and reaches its stores through gateways")],
             (true, true) => vec![Check::Stores.failed(
                 "it is a source worker, and no gateway is online",

@@ -103,3 +103,20 @@ fn the_data_of_a_vault_stay_while_a_job_serves_them() {
     bench.does(Command::Cancel { job });
     bench.does(Command::Enqueue(delete));
 }
+
+#[test]
+fn a_source_workers_export_keeps_only_the_point_of_its_job_and_that_job() {
+    let (mut bench, source) = Bench::with_points(2);
+    bench.raise_version(crate::damage::DAMAGE_FORM);
+    let other = bench.source("hv2");
+    bench.make_source(source);
+    let job = bench.queue(serve());
+    bench.lease(job, source);
+    let believes = |worker, point| bench.state.believes_source_reads(worker, job, point_id(point));
+    assert!(believes(source, 1) && !believes(source, 2) && !believes(other, 1));
+
+    assert!(!bench.state.grants_detached_reads(job));
+    let reads = crate::observations::Observation::DetachedReads(source, [point_id(1)].into());
+    bench.by(Actor::Cluster, Command::Observe(reads));
+    assert!(bench.state.grants_detached_reads(job));
+}

@@ -236,6 +236,7 @@ impl Hostile {
                 "{folder}"
             );
         }
+        assert!(self.gateways.check_point(victim.manifest.point, true).await.is_err());
         let id = self.vault.ids.chunk(known);
         let session = IndexSession {
             cluster: self.writer.cluster,

@@ -26,7 +26,7 @@ impl Cluster {
         self.text(&file)
     }
 
-    fn add_source(&mut self, name: &str) {
+    pub(super) fn add_source(&mut self, name: &str) {
         let here = Place {
             ip: String::new(),
             namespace: None,

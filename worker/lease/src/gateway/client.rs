@@ -169,6 +169,19 @@ impl Gateways {
         self.repeat(Connection::Shared, commit).await
     }
 
+    /// Has a gateway check that the stores have all packs of a point, or all its chunks. Returns the first damage.
+    pub async fn check_point(&self, point: PointId, resolves_chunks: bool) -> Result<Option<String>, CallError> {
+        let check = |mut client: Client| async move {
+            let message = v1::GatewayCheckRequest {
+                access: self.access(),
+                point: point.0.to_vec().into(),
+                resolves_chunks,
+            };
+            client.check_point(traced(message)).await
+        };
+        Ok(tresor_proto::some(self.call(check).await?.damage))
+    }
+
     /// The claims and terms in the stores of a recovery plan.
     pub async fn survey(&self) -> Result<Vec<(v1::SiteStoreReport, u64)>, CallError> {
         let survey = self.call(|mut client| async move { client.survey(self.plain_request()).await });

@@ -187,7 +187,11 @@ impl Client {
         Ok((grant, vault))
     }
 
-    async fn index_for_reading(&self, grant: &Grant, vault: &JobVault) -> Served<Option<Arc<dyn ChunkIndex>>> {
+    pub(super) async fn index_for_reading(
+        &self,
+        grant: &Grant,
+        vault: &JobVault,
+    ) -> Served<Option<Arc<dyn ChunkIndex>>> {
         let (Some(claim), slots) = (grant.vault.claim, self.context.slots()?) else {
             return Ok(None);
         };

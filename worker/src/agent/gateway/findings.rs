@@ -24,6 +24,7 @@ pub(super) struct Findings {
     /// Packs that were read whole, with their stores.
     checked: Mutex<BTreeSet<(u16, PackId)>>,
     has_suspected: AtomicBool,
+    has_met_archived: AtomicBool,
 }
 
 impl Client {
@@ -63,6 +64,10 @@ impl Client {
                 let why = format!("a gateway found pack {pack} corrupt there");
                 reports.offer(url_of(store), Finding::Suspicion(why)).await;
             }
+        }
+        if opened.vault.meter().has_met_archived() && !self.findings.has_met_archived.swap(true, Ordering::Relaxed) {
+            let suspicion = Finding::Suspicion(String::from("a gateway met archived objects"));
+            reports.offer(&told.url, suspicion).await;
         }
         reports.flush(Some(vault)).await;
     }

@@ -3,6 +3,7 @@
 //! ```text
 //! a source worker ▸ service ▸ clients: one for each lease ▸ grant: what the coordinators allow
 //!                                                         ▸ reads: small objects and pieces
+//!                                                         ▸ point_checks: whether a point is complete
 //!                                                         ▸ writes: packs, index segments and manifests ▸ commit
 //! ```
 //! ◆ A source worker may be hostile. So a gateway believes nothing that it says, deletes nothing, and passes on no part of a pack.
@@ -13,6 +14,7 @@ mod commit;
 mod error;
 mod findings;
 mod grant;
+mod point_checks;
 mod reads;
 mod service;
 mod writes;

@@ -31,7 +31,8 @@ enum ObjectCheck {
 /// `None` if a source worker must not read the object.
 fn check_of(grant: &Grant, name: &str) -> Option<ObjectCheck> {
     match name {
-        names::HEADER => grant.vault.header.map(ObjectCheck::Hash),
+        // The log of a standby site has no hash of the header yet.
+        names::HEADER => Some(grant.vault.header.map_or(ObjectCheck::None, ObjectCheck::Hash)),
         _ if !names::is_known(name) => None,
         _ if name.starts_with(names::LISTS) => Some(ObjectCheck::Sealed(ObjectKind::List)),
         _ if name.starts_with(names::MOVED) => Some(ObjectCheck::Sealed(ObjectKind::Moved)),

@@ -232,6 +232,16 @@ impl Gateway for GatewayService {
         self.serve((source, access), commit).await
     }
 
+    async fn check_point(&self, request: Request<v1::GatewayCheckRequest>) -> Answer<v1::GatewayCheck> {
+        let (source, check) = self.caller(request)?;
+        let access = check.access;
+        self.serve(
+            (source, access),
+            |client| async move { client.check_point(&check).await },
+        )
+        .await
+    }
+
     async fn survey(&self, request: Request<v1::GatewayRequest>) -> Answer<v1::GatewaySurvey> {
         let (source, v1::GatewayRequest { access }) = self.caller(request)?;
         self.serve((source, access), |client| async move { client.survey().await })

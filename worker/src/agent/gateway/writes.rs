@@ -161,6 +161,8 @@ impl Client {
             Box::pin(admission.admit_segment(id, object)).await
         } else if let Some((_, point)) = names::parse_point(name) {
             let point = Box::pin(writing.check_point(grant.writing()?.expected(point)?, name, object)).await?;
+            // A gateway deletes no manifest, so a refusal for archived packs must come first.
+            Box::pin(writing.writer.checks.report_findings()).await?;
             Box::pin(admission.admit_manifest((&point.manifest, &point.object), point.parent.as_ref(), &point.needed))
                 .await
         } else {
@@ -238,6 +240,8 @@ impl Writing<'_> {
                 if error.kind() == Kind::Full {
                     reports.offer(&told.url, Finding::Full(true)).await;
                 }
+                // A check may have met archived packs. Only their report makes the next attempt store those data again.
+                Box::pin(self.writer.checks.report_findings()).await?;
                 Err(error.into())
             }
             AdmissionError::Refused(_) => {

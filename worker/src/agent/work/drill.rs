@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use tresor_proto::v1;
 use tresor_storage::index::ChunkIndex;
-use tresor_storage::verify::{self, Scope, Target};
+use tresor_storage::verify::{self, Finding, Progress, Scope, Target};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::WorkerId;
@@ -20,7 +20,7 @@ use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::{INDEX_PATIENCE, Job};
 use crate::agent::job_error::JobError;
 use crate::agent::port::detached::PointRead;
-use crate::agent::port::{LoggedPoint, Outcome};
+use crate::agent::port::{LeaseVault, LoggedPoint, Outcome};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
 use crate::agent::wire::detached::point_read;
@@ -135,6 +135,31 @@ async fn verify_recipes(
     index: Option<Arc<dyn ChunkIndex>>,
     of: &PointRead,
 ) -> Result<(), DrillError> {
+    let damage = if let Some(gateways) = &vault.gateways {
+        let checked = gateways.check_point(of.point, true).await;
+        checked.map_err(|error| DrillError::Unproven(format!("could not check the point: {error}")))?
+    } else {
+        let (target, progress) = (
+            Target::opened(Arc::clone(&vault.vault), index),
+            job.activity.count_verify(),
+        );
+        let found = damage_in_recipes(&target, &job.lease.vault, of, &progress).await;
+        let finding = found.map_err(|error| match error {
+            JobError::Worker(error) => DrillError::of_point(error),
+            error => DrillError::Unproven(chain(&error)),
+        })?;
+        finding.map(|finding| format!("{} {}: {}", finding.kind.word(), finding.object, finding.what))
+    };
+    damage.map_or(Ok(()), |what| Err(DrillError::Damaged(what)))
+}
+
+/// Verifies the recipes of one point, and returns the first damage.
+pub(in crate::agent) async fn damage_in_recipes(
+    target: &Target,
+    vault: &LeaseVault,
+    of: &PointRead,
+    progress: &Progress,
+) -> Result<Option<Finding>, JobError> {
     let logged = LoggedPoint {
         point: of.point,
         item: of.item,
@@ -143,22 +168,8 @@ async fn verify_recipes(
         given_up: None,
     };
     let options = super::verify::expect(Scope::Point(of.point), &[logged]);
-    let (target, progress) = (
-        Target::opened(Arc::clone(&vault.vault), index),
-        job.activity.count_verify(),
-    );
-    let mut report = verify::run(&target, Level::Recipes, &options, &progress)
-        .await
-        .map_err(DrillError::of_point)?;
-    super::verify::check(&report).map_err(|error| DrillError::Unproven(chain(&error)))?;
-    super::verify::excuse_evicted(job, &mut report);
-    match report.findings.iter().find(|finding| finding.kind.is_damage()) {
-        Some(finding) => Err(DrillError::Damaged(format!(
-            "{} {}: {}",
-            finding.kind.word(),
-            finding.object,
-            finding.what
-        ))),
-        None => Ok(()),
-    }
+    let mut report = verify::run(target, Level::Recipes, &options, progress).await?;
+    super::verify::check(&report)?;
+    super::verify::excuse_evicted(vault, &mut report);
+    Ok(report.findings.into_iter().find(|finding| finding.kind.is_damage()))
 }

@@ -145,7 +145,7 @@ impl<'a> Inspection<'a> {
         let mut report = verify::run_confirmed(target, level, options, &job.activity.count_verify()).await?;
         critical.check(self.there.backend.as_ref(), &mut report).await?;
         verifying::check(&report)?;
-        verifying::excuse_evicted(job, &mut report);
+        verifying::excuse_evicted(&job.lease.vault, &mut report);
         report.findings.extend(lost_list);
         let examined_objects = self.reread_objects(target, &mut report).await?;
         let repaired = Box::pin(self.repair_from_others(target, options, &critical, &mut report)).await?;

@@ -48,6 +48,7 @@ use super::port::store::StoreTask;
 use super::port::{Outcome, Work};
 
 pub(super) use claim::{vault_error, withdraw_claim};
+pub(super) use drill::damage_in_recipes;
 pub(super) use provider_restore::ProviderRestore;
 pub(super) use restore::{access_of, images_of, place_of, refuse_saved};
 pub(super) use standby::survey_stores;

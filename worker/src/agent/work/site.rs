@@ -154,7 +154,9 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
                 .extend(names.filter_map(|name| hooks::program(hook_folder(job), name).err()));
             report.memory = tresor_worker_drill::host::memory("MemAvailable").unwrap_or(0);
             if !vms.is_empty() {
-                Box::pin(host(job, work)?.try_inspect(vms, &reader().await?, &mut report)).await?;
+                let vault = job.open_vault().await?;
+                let reading = (&vault.reader(None), vault.gateways.as_deref());
+                Box::pin(host(job, work)?.try_inspect(vms, reading, &mut report)).await?;
             }
         }
         SiteOperation::Autostart { .. } => {
@@ -164,7 +166,7 @@ async fn report(job: &Job, work: &v1::SiteWork, task: SiteTask, vms: &[Vm]) -> R
                 .warnings
                 .extend(tresor_worker_site::guests_service(Path::new("/")));
             if !waiting.is_empty() {
-                let stores = standby::survey(job, &job.open_vault().await?, &work.stores).await;
+                let stores = standby::survey_after_boot(job, &work.stores).await?;
                 let stores = stores.into_iter().map(|(mut store, term)| {
                     store.outranks |= term > work.term;
                     store

@@ -29,12 +29,17 @@ const READS: usize = 24;
 
 /// Reads each store alone, and returns those that answer, each with the term of its catalogue.
 pub(super) async fn survey(job: &Job, vault: &JobVault, urls: &[String]) -> Vec<(v1::SiteStoreReport, u64)> {
-    let Some(gateways) = &vault.gateways else {
-        return survey_stores(&job.vaults, (&vault.vault, job.lease.vault.claim), urls).await;
-    };
-    // Without a gateway, all stores count as silent.
-    let surveyed = tokio::time::timeout(2 * STORE_TIMEOUT, gateways.survey()).await;
-    surveyed.ok().and_then(Result::ok).unwrap_or_default()
+    survey_stores(&job.vaults, (&vault.vault, job.lease.vault.claim), urls).await
+}
+
+/// As [`survey`], for a host whose VMs wait for their start. A source worker without a gateway counts all stores as silent.
+pub(super) async fn survey_after_boot(job: &Job, urls: &[String]) -> Result<Vec<(v1::SiteStoreReport, u64)>, JobError> {
+    if !job.is_source() {
+        return Ok(survey(job, &job.open_vault().await?, urls).await);
+    }
+    let surveying = async { job.open_vault().await.ok()?.gateways.as_ref()?.survey().await.ok() };
+    let surveyed = tokio::time::timeout(3 * STORE_TIMEOUT, surveying).await;
+    Ok(surveyed.ok().flatten().unwrap_or_default())
 }
 
 pub(in crate::agent) async fn survey_stores(

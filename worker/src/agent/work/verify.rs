@@ -20,7 +20,7 @@ use super::inspection::{Inspected, Inspection, reading_of};
 use super::{AttemptSuccess, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
-use crate::agent::port::{Findings, LoggedPoint, Outcome, VerifyWork};
+use crate::agent::port::{Findings, LeaseVault, LoggedPoint, Outcome, VerifyWork};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
 
@@ -51,7 +51,7 @@ pub(super) async fn run(job: &Job, work: &VerifyWork) -> Result<AttemptSuccess, 
                 .unless_stopped(Box::pin(verify::run_confirmed(&target, level, &options, &progress)))
                 .await?;
             check(&report)?;
-            excuse_evicted(job, &mut report);
+            excuse_evicted(&job.lease.vault, &mut report);
             if vault.vault.copies().is_some() && !vault.vault.damage_met().is_empty() {
                 let note =
                     "a store has a corrupt copy of these data; a verify of the whole vault repairs it from the others";
@@ -119,8 +119,8 @@ pub(super) async fn surveyed(job: &Job, target: Target, url: &str) -> Result<Tar
 }
 
 /// Evicted packs are missing, although the newest pack list still names them. That is an error only if a point needs them.
-pub(super) fn excuse_evicted(job: &Job, report: &mut Report) {
-    let is_evicted = |pack| damage::is_in(&job.lease.vault.evicted, pack);
+pub(super) fn excuse_evicted(vault: &LeaseVault, report: &mut Report) {
+    let is_evicted = |pack| damage::is_in(&vault.evicted, pack);
     report
         .findings
         .retain(|finding| !finding.harms.is_empty() || !names::parse_pack(&finding.object).is_some_and(is_evicted));

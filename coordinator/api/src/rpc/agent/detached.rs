@@ -34,12 +34,14 @@ pub(super) fn over(state: &State, apart: &[v1::Apart]) -> (Vec<u64>, Vec<u64>) {
     (with(DetachedJobStatus::Ended), with(DetachedJobStatus::Unknown))
 }
 
-/// The points that the processes of `jobs` read.
-pub(super) fn points_of(apart: &[v1::Apart], jobs: &[u64]) -> BTreeSet<PointId> {
+/// The points that a worker's processes of `jobs` read.
+pub(super) fn points_of(state: &State, worker: WorkerId, apart: &[v1::Apart], jobs: &[u64]) -> BTreeSet<PointId> {
+    let point_of = |process: &v1::Apart| {
+        let point = PointId::from_slice(&process.point).ok()?;
+        (!state.is_source(worker) || state.believes_source_reads(worker, JobId(process.job), point)).then_some(point)
+    };
     let of_jobs = apart.iter().filter(|process| jobs.contains(&process.job));
-    of_jobs
-        .filter_map(|process| <[u8; 16]>::try_from(&*process.point).ok().map(PointId))
-        .collect()
+    of_jobs.filter_map(point_of).collect()
 }
 
 /// Splits paths into texts that fit audit entries, so that no path is truncated.

@@ -180,6 +180,7 @@ fn grant_of_lease(
     let of_site = work.site().into_iter().flat_map(|job| &job.machines);
     let points = pins
         .chain(of_site.filter_map(|(_, point)| *point))
+        .chain(replica_points(state, job))
         .chain(work.rollback().and_then(|job| job.safety_point));
     let expected = message.work.as_ref().filter(|_| work.writes_packs());
     let session = expected.map(|expected| v1::GrantedSession {
@@ -201,6 +202,16 @@ fn grant_of_lease(
             _ => Vec::new(),
         },
     })
+}
+
+/// The points that the warm replicas of a job's VMs have on its host. Without their manifests, each update would read whole disks.
+fn replica_points(state: &State, job: &Job) -> Vec<PointId> {
+    let (Some(task), Some(site)) = (job.spec.work.site(), state.sites().get(&job.spec.vault)) else {
+        return Vec::new();
+    };
+    let replicas = task.machines.iter().filter_map(|(item, _)| site.replicas.get(item));
+    let own = replicas.filter(|replica| replica.host == task.host);
+    own.map(|replica| replica.point).collect()
 }
 
 /// The point that a detached process of this job may still read. Such a process outlives its lease, and a VM may run on it.

@@ -1,6 +1,7 @@
 //! Passes the evidence about workers' faults to the leader's memory: their own reports, and the results of their backups.
 
 use tresor_coordinator_leader::checks::{self, access};
+use tresor_coordinator_leader::gateways::vaults_without_gateway;
 use tresor_coordinator_leader::health::{self, EndedBackup, SilentPeer, WorkerFault};
 use tresor_coordinator_leader::placement::machine_of;
 use tresor_coordinator_state::command::Failure;
@@ -93,6 +94,7 @@ impl AgentService {
                 stores: checks::all_claim_checks(state, worker),
                 faults: faults.collect(),
                 is_source: state.is_source(worker),
+                vaults_without_gateway: vaults_without_gateway(state, &presence, worker, now_ms),
             }
         }))
     }

@@ -6,7 +6,7 @@ use tresor_coordinator_view::convert;
 use tresor_coordinator_view::error::found;
 use tresor_proto::protocol_level::GATEWAYS;
 use tresor_proto::v1::{self, complete_request::Outcome};
-use tresor_vocabulary::ids::{VaultId, WorkerId};
+use tresor_vocabulary::ids::{ItemId, VaultId, WorkerId};
 
 use super::super::refused::{Answer, Refused};
 use super::{AgentService, denied, report_parsing};
@@ -59,6 +59,11 @@ impl AgentService {
                 };
             }
             if state.is_source(caller) {
+                if let Some(Outcome::Site(report)) = &mut request.outcome {
+                    report.machines.retain(|vm| {
+                        ItemId::from_slice(&vm.item).is_ok_and(|item| state.believes_source_on(job, item, vm.old_term))
+                    });
+                }
                 confine(request).ok_or_else(|| {
                     let name = convert::worker_name(state, caller);
                     denied(format!(

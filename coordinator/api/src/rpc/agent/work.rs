@@ -62,6 +62,8 @@ impl AgentService {
             is_displaced,
         })
         .await?;
+        // The level comes first. Otherwise a new worker would be ready, and count as an old version for a moment.
+        self.record_protocol_level(worker, level).await?;
         let is_limited = self.services.handle.read(|state| state.trust(worker).is_limited());
         let serves = !facts.serves.is_empty() && !is_limited;
         let command = Command::Register {
@@ -82,7 +84,6 @@ impl AgentService {
                 .note_owners(true, self.services.clock.monotonic_ms());
         }
         self.record_host(worker, ids.as_ref()).await?;
-        self.record_protocol_level(worker, level).await?;
         let (name, coordinators) = self.services.handle.read(|state| {
             let name = state.workers().get(&worker).map(|row| row.name.clone());
             (name, convert::coordinators(state))
@@ -507,7 +508,11 @@ impl AgentService {
             stalls::yielding_attempt(state, &mut self.services.known(), worker, now)
         });
         // ◆ Include ended jobs: a user may have abandoned one without its worker, and its VM still runs.
-        let read = detached::points_of(&request.apart, &[ended.as_slice(), &unknown].concat());
+        let without_lease = [ended.as_slice(), &unknown].concat();
+        let read = self
+            .services
+            .handle
+            .read(|state| detached::points_of(state, worker, &request.apart, &without_lease));
         self.services.known().note_read(worker, read.clone());
         self.record_reads(worker, read).await?;
         // The worker may have registered while a coordinator had an older version.

@@ -276,3 +276,24 @@ fn a_host_stays_unfenced_while_it_has_an_old_copy() {
     site.note((SiteTask::Fence, HOST), &[], &SiteResult::default(), Time(0));
     assert!(site.unfenced.is_empty());
 }
+
+#[test]
+fn a_source_worker_is_believed_only_about_the_vms_of_its_host() {
+    let ((mut bench, _), item) = (standby(), item_id(140));
+    bench.worker("other", 1);
+    let term = site(&bench).term();
+    let mut believes = |task, host: &str, asked, old_term| {
+        let mut work = site_job(task, host, term, NONCE);
+        work.machines.push((asked, None));
+        let spec = JobSpec::at_once(SHOP, Work::Site(work), bench.now);
+        let job = JobId(bench.made(Actor::Cluster, Command::QueueForSite { spec, step: None }));
+        let is_believed = bench.state.believes_source_on(job, item, old_term);
+        bench.does(Command::Cancel { job });
+        is_believed
+    };
+    assert!(believes(SiteTask::Fence, HOST, item, Some(0)));
+    assert!(!believes(SiteTask::Fence, HOST, item, Some(term + 1)));
+    assert!(!believes(SiteTask::Fence, "other", item, Some(0)));
+    assert!(believes(SiteTask::Replicate, "other", item, None));
+    assert!(!believes(SiteTask::Inspect, "other", item_id(141), None));
+}
