@@ -92,8 +92,10 @@ impl<'s> SiteView<'s> {
         };
         let failure = self.state.jobs().get(&last.job).and_then(|job| job.failure.as_ref());
         let is_denied = failure.is_some_and(|failure| failure.kind == Kind::Denied);
+        let is_passing = failure.is_some_and(|failure| failure.kind == Kind::Retry);
         let pause = match self.failure(last.job) {
-            Some(_) if job.task == SiteTask::Save => 60 * self.beat(),
+            // The catalogue that follows a failover often overtakes the first save. That failure needs no long pause.
+            Some(_) if job.task == SiteTask::Save && !is_passing => 60 * self.beat(),
             // The credentials of a released pairing may allow no write.
             Some(_) if job.task == SiteTask::Report && is_denied => 30 * self.beat(),
             Some(_) => pause.clamp(self.beat(), 6 * self.beat()),

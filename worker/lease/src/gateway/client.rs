@@ -22,9 +22,9 @@ use tresor_worker_host::blocking::lock;
 use super::index::GatewayIndex;
 use super::pieces::GatewayPieces;
 use super::store::GatewayStore;
-use super::wire::MESSAGE_MAX;
+use super::wire::{MESSAGE_MAX, call_error};
 use crate::calls::RetriedResult;
-use crate::client::{answered, error_of};
+use crate::client::answered;
 use crate::dial::TlsDial;
 use crate::port::CallError;
 
@@ -79,10 +79,7 @@ pub(super) fn traced<M>(message: M) -> Request<M> {
 
 /// Whether another gateway may do better. One of them may lack a mount or a permission.
 fn is_of_one_gateway(error: &CallError) -> bool {
-    matches!(
-        error.kind(),
-        Kind::Retry | Kind::Missing | Kind::Denied | Kind::Unsupported
-    )
+    matches!(error.kind(), Kind::Missing | Kind::Denied | Kind::Unsupported)
 }
 
 /// ◆ No failure of a call says that data are missing or corrupt. Only the answer to a read does.
@@ -243,7 +240,7 @@ impl Gateways {
         let calling = call(own.clone().unwrap_or_else(|| gateway.shared.clone()));
         let result = tokio::select! {
             biased;
-            result = calling => result.map_err(|status| error_of(&status)),
+            result = calling => result.map_err(|status| call_error(&status)),
             silence = self.probe(gateway) => Err(silence),
         };
         lock(&gateway.idle).extend(own.filter(|_| result.is_ok()));

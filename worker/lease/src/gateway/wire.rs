@@ -1,19 +1,38 @@
 //! Converts between the messages of `gateway.proto` and the worker's types.
 
 use bytes::Bytes;
+use tonic::Status;
 use tresor_proto::v1::{self, ReadState, wanted_piece::Kind as KindMessage};
 use tresor_storage::Error;
 use tresor_storage::backend::BackendError;
 use tresor_storage::ids::{ChunkId, Location, PackId};
 use tresor_storage::index::LookupResult;
 use tresor_storage::vault::piece_source::{PieceKind, WantedPiece};
+use tresor_vocabulary::failure::Kind;
 
+use crate::client::error_of;
+use crate::port::CallError;
 use crate::wire::store::{pack_id, pack_name};
 
 /// The largest message: a small object or the pieces of one read, with their envelope.
 pub const MESSAGE_MAX: usize = 17 << 20;
 /// The most ids of one lookup.
 pub const LOOKUP_IDS_MAX: usize = 4096;
+
+/// The kind of a gateway's error that only another attempt overcomes. After the kind "retry", the caller would repeat the call for minutes.
+pub const NEW_ATTEMPT: &str = "new attempt";
+
+/// Classifies a gateway's status.
+pub fn call_error(status: &Status) -> CallError {
+    match v1::ErrorInfo::of(status).filter(|info| info.kind == NEW_ATTEMPT) {
+        Some(info) => CallError::Refused {
+            kind: Kind::Retry,
+            why: status.message().to_owned(),
+            hint: info.hint,
+        },
+        None => error_of(status),
+    }
+}
 
 pub fn location(at: Location) -> v1::PieceLocation {
     v1::PieceLocation {

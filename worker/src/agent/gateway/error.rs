@@ -4,6 +4,7 @@ use tonic::Status;
 use tresor_proto::v1::ErrorInfo;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
+use tresor_worker_lease::gateway::wire::NEW_ATTEMPT;
 use tresor_worker_pipeline::control::ControlError;
 
 use crate::agent::job_error::JobError;
@@ -15,6 +16,8 @@ pub(super) struct GatewayError {
     pub(super) kind: Kind,
     why: String,
     hint: String,
+    /// No gateway will answer this call under this lease, but the job's next attempt may succeed.
+    needs_new_attempt: bool,
 }
 
 pub(super) type Served<T> = Result<T, GatewayError>;
@@ -25,6 +28,14 @@ impl GatewayError {
             kind,
             why: why.into(),
             hint: String::new(),
+            needs_new_attempt: false,
+        }
+    }
+
+    pub(super) fn new_attempt(why: impl Into<String>) -> Self {
+        Self {
+            needs_new_attempt: true,
+            ..Self::retry(why)
         }
     }
 
@@ -65,7 +76,13 @@ impl From<JobError> for GatewayError {
 impl From<ControlError> for GatewayError {
     fn from(error: ControlError) -> Self {
         match error {
-            ControlError::Refused { kind, why, hint } => Self { kind, why, hint },
+            ControlError::Refused { kind, why, hint } => Self {
+                kind,
+                why,
+                hint,
+                needs_new_attempt: kind == Kind::Retry,
+            },
+            ControlError::OldLog { .. } | ControlError::SetBack { .. } => Self::new_attempt(error.to_string()),
             error => JobError::from(error).into(),
         }
     }
@@ -74,7 +91,10 @@ impl From<ControlError> for GatewayError {
 impl From<CallError> for GatewayError {
     fn from(error: CallError) -> Self {
         match error {
-            CallError::Refused { kind, why, hint } => Self { kind, why, hint },
+            CallError::Refused { kind, why, hint } => Self {
+                hint,
+                ..Self::new(kind, why)
+            },
             error => Self::new(error.kind(), error.to_string()),
         }
     }
@@ -82,11 +102,35 @@ impl From<CallError> for GatewayError {
 
 impl From<GatewayError> for Status {
     fn from(error: GatewayError) -> Self {
+        let kind = match error.needs_new_attempt {
+            true => NEW_ATTEMPT,
+            false => error.kind.word(),
+        };
         let info = ErrorInfo {
-            kind: error.kind.word().to_owned(),
+            kind: kind.to_owned(),
             hint: error.hint,
             ..Default::default()
         };
         info.into_status(error.why)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tresor_vocabulary::ids::SessionId;
+    use tresor_worker_lease::gateway::wire::call_error;
+
+    use super::*;
+
+    #[test]
+    fn a_newer_catalogue_ends_the_attempt_and_only_an_outage_repeats_the_call() {
+        let heard = |error: ControlError| call_error(&GatewayError::from(error).into());
+        let newer = ControlError::OldLog {
+            there: String::from("catalog/1"),
+            ours: SessionId(1),
+        };
+        assert!(matches!(heard(newer), CallError::Refused { kind: Kind::Retry, .. }));
+        let outage = ControlError::Unanswered(String::from("no leader"));
+        assert!(matches!(heard(outage), CallError::Unanswered(_)));
     }
 }

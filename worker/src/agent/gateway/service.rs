@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -29,6 +29,8 @@ use crate::agent::vaults::Vaults;
 /// The memory for objects and pieces in flight, and the share of one source worker.
 const MEMORY: usize = 1 << 30;
 const MEMORY_OF_ONE: usize = MEMORY / 4;
+/// The buffers of ended uploads that are kept until the next tick. A new buffer costs a page fault for every 4 KiB.
+const SPARE_BUFFERS: usize = 4;
 /// An upload that sends nothing for this long gives its memory back. The source worker repeats it.
 const UPLOAD_SILENCE: Duration = Duration::from_secs(600);
 /// How often idle vaults are closed, and damage is reported.
@@ -44,6 +46,7 @@ pub(in crate::agent) struct GatewayService {
     clients: Arc<Clients>,
     memory: Arc<Semaphore>,
     shares: Arc<Mutex<HashMap<WorkerId, Arc<Semaphore>>>>,
+    spare_buffers: Arc<Mutex<Vec<BytesMut>>>,
 }
 
 impl GatewayService {
@@ -62,6 +65,7 @@ impl GatewayService {
             clients: Arc::default(),
             memory: Arc::new(Semaphore::new(MEMORY)),
             shares: Arc::default(),
+            spare_buffers: Arc::default(),
         }
     }
 
@@ -80,6 +84,7 @@ impl GatewayService {
                     reports.spawn(async move { client.report_damage(&opened).await });
                 }
                 lock(&self.shares).retain(|_, share| Arc::strong_count(share) > 1);
+                lock(&self.spare_buffers).clear();
             }
             reports.shutdown().await;
             self.clients.clear();
@@ -125,20 +130,41 @@ impl GatewayService {
         let length = usize::try_from(first.length).ok().filter(|length| *length <= PACK_MAX);
         let length = length.ok_or_else(|| GatewayError::invalid("the object is too large"))?;
         let _memory = self.reserve(client.source, length).await;
-        let mut object = BytesMut::with_capacity(length);
+        let mut object = self.buffer(length);
         while let Some(message) = next(&mut rest).await? {
             if object.len() + message.data.len() > length {
                 return Err(GatewayError::invalid("the object is longer than announced"));
             }
             object.extend_from_slice(&message.data);
         }
-        match object.len() == length {
-            true => {
-                client
-                    .create(&first.object.unwrap_or_default().name, object.freeze())
-                    .await
-            }
-            false => Err(GatewayError::retry("the upload was interrupted")),
+        if object.len() < length {
+            return Err(GatewayError::retry("the upload was interrupted"));
+        }
+        let object = object.freeze();
+        client
+            .create(&first.object.unwrap_or_default().name, object.clone())
+            .await?;
+        self.keep_buffer(object);
+        Ok(())
+    }
+
+    /// An empty buffer. A spare one is at most a quarter larger, because only `length` bytes are reserved.
+    fn buffer(&self, length: usize) -> BytesMut {
+        let mut spare = lock(&self.spare_buffers);
+        let fits = |buffer: &BytesMut| (length..=length + length / 4).contains(&buffer.capacity());
+        match spare.iter().position(fits) {
+            Some(position) => spare.swap_remove(position),
+            // Packs differ a little in length.
+            None => BytesMut::with_capacity(length + length / 8),
+        }
+    }
+
+    fn keep_buffer(&self, object: Bytes) {
+        if let Ok(mut buffer) = object.try_into_mut() {
+            buffer.clear();
+            let mut spare = lock(&self.spare_buffers);
+            spare.insert(0, buffer);
+            spare.truncate(SPARE_BUFFERS);
         }
     }
 }

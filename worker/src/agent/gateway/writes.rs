@@ -248,8 +248,8 @@ impl Writing<'_> {
                 tracing::error!(source = %self.client.source, why, "a source worker has sent an invalid object");
                 Err(GatewayError::invalid(why))
             }
-            // The source worker reports this kind as a passing failure, and its next attempt stores the data again.
-            AdmissionError::Condemned(_) => Err(GatewayError::new(Kind::Missing, why)),
+            // The next attempt stores the data again.
+            AdmissionError::Condemned(_) => Err(GatewayError::new_attempt(why)),
             AdmissionError::Missing(id, hint) => {
                 let indexed = self.writer.index.locate(&[id]).await.unwrap_or_default();
                 match indexed == [Some(hint)] {
