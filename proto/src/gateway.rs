@@ -28,11 +28,12 @@ impl v1::Trust {
     /// The limits in words; `None` for full trust in all vaults.
     #[doc(hidden)]
     pub fn limits(&self) -> Option<String> {
-        let source = (self.level() == Some(TrustLevel::Source)).then(|| String::from("source worker"));
-        let vaults = (!self.vaults.is_empty()).then(|| format!("only vault {}", self.vaults.join(", ")));
-        source
-            .into_iter()
-            .chain(vaults)
-            .reduce(|source, vaults| format!("{source}, {vaults}"))
+        let vaults = self.vaults.join(", ");
+        match (self.level() == Some(TrustLevel::Source), vaults.is_empty()) {
+            (false, true) => None,
+            (false, false) => Some(format!("full trust, only vault {vaults}")),
+            (true, true) => Some(String::from("source worker")),
+            (true, false) => Some(format!("source worker, only vault {vaults}")),
+        }
     }
 }

@@ -108,7 +108,14 @@ def long_rotation():
     tresor("connection", "rotate", BUCKET, *user("third"))
     until("the export has the new secret before it needs it", lambda: memory_has(export, "secret-of-third"))
 
-    assert memory_has(started["one"].pid, "secret-of-third") and not memory_has(source.pid, "secret-of-")
+    tresor("vault", "export-key", "far", "far.key")
+    keys = {"AWS_ACCESS_KEY_ID": "third", "AWS_SECRET_ACCESS_KEY": "secret-of-third", "AWS_ALLOW_HTTP": "true"}
+    alone = os.environ | keys | {"AWS_ENDPOINT_URL": ENDPOINT[1], "TRESOR_HOME": f"{Path.cwd()}/rival"}
+    del alone["TRESOR_CLUSTER"]
+    tresor("vault", "take-over", "far", "--store", URL, "--key-file", "far.key", env=alone)
+    tresor("connection", "rotate", BUCKET, *user("fourth"))
+
+    assert memory_has(started["one"].pid, "secret-of-fourth") and not memory_has(source.pid, "secret-of-")
     said = json.dumps([tresor("connection", "list"), tresor("audit", "list")]) + sh("tresor", "export")
     assert "third" in said and "secret-of-" not in said
     for folder in "coordinator", "one", "hv", "minio/vaults":

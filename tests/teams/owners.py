@@ -35,6 +35,10 @@ def long_move():
 
     fails("would read its later backup copies in vault archive", "item", "move", "web", "--to", "shop", "--yes")
     move = ["item", "move", "web", "--to", "shop", "--policy", "thin", "--label", "team=shop"]
+    fails("must be another vault", "item", "move", "web", "--to", "main", "--dry-run")
+    second = tresor("--vault", "shop", "item", "protect", "twin", disk, "--label", "team=shop")
+    assert "token shop-team gains access" in json.dumps(second["warnings"]), second
+    tresor("--vault", "shop", "item", "unprotect", "twin", "--yes")
     change = tresor(*move, "--dry-run")
     access = {one["who"]: one["change"] for one in change["access"]}
     assert access == {"token hr": "keeps", "token hr-team": "loses", "token shop-team": "gains"}, change

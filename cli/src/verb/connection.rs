@@ -175,6 +175,14 @@ async fn save(app: &App, cluster: &Cluster, request: SetConnectionRequest) -> Re
 
 async fn remove(app: &App, args: ConnectionRemoveArgs) -> Result<Answer, CliError> {
     let (cluster, url) = (app.need_cluster("connection remove")?, human::url(&args.url));
+    let listed = list(&cluster).await?.into_iter();
+    let used = listed.filter(|known| known.url == args.url.trim_end_matches('/'));
+    for store in used.flat_map(|known| known.stores) {
+        app.screen.say(&format!(
+            "warning: the store {} uses this connection",
+            human::url(&store)
+        ));
+    }
     let question =
         format!("Workers will reach the stores at {url} only with their own settings. Remove the connection?");
     confirm(&app.screen, args.yes, &question)?;

@@ -38,7 +38,7 @@ fn candidates(
 }
 
 /// Whether a source worker's job would find a gateway now.
-pub(crate) fn has_gateway(
+pub fn has_gateway(
     state: &State,
     presence: &Presence,
     (vault, needs): (VaultId, StoreRequirement),
@@ -47,11 +47,12 @@ pub(crate) fn has_gateway(
     candidates(state, vault, needs).any(|(id, ..)| presence.is_present(state, id, now_ms))
 }
 
-/// The names of the vaults in which a source worker's backups would wait for a gateway.
-pub fn vaults_without_gateway(state: &State, presence: &Presence, worker: WorkerId, now_ms: u64) -> Vec<String> {
-    let trust = state.trust(worker);
+/// The names of the vaults in which any source worker among `workers` would wait for a gateway.
+pub fn vaults_without_gateway(state: &State, presence: &Presence, workers: &[WorkerId], now_ms: u64) -> Vec<String> {
     let lacks_gateway = |vault: VaultId| {
-        trust.is_source && trust.covers(vault) && !has_gateway(state, presence, (vault, StoreRequirement::Any), now_ms)
+        let mut trusts = workers.iter().map(|worker| state.trust(*worker));
+        trusts.any(|trust| trust.is_source && trust.covers(vault))
+            && !has_gateway(state, presence, (vault, StoreRequirement::Any), now_ms)
     };
     let vaults = state.vaults().iter().filter(|(id, _)| lacks_gateway(**id));
     vaults.map(|(_, vault)| vault.spec.name.clone()).collect()

@@ -189,7 +189,7 @@ impl State {
         let (from, to) = (vault_name(self, old.vault), vault_name(self, new.vault));
         let place = match old.vault == new.vault {
             true => format!("to the new item {}, without its history", new.name),
-            false => format!("from vault {from} to vault {to}"),
+            false => format!("from {from} to {to}"),
         };
         let detail = std::iter::once(place)
             .chain(weakens(policy(old), policy(new)))
@@ -339,7 +339,9 @@ impl State {
             // ◆ Another endpoint could receive all later backups. That holds for a first one, too: a new store is approved only by its URL.
             C::SetConnection { url, connection } => {
                 let values = connection.as_ref().map(|row| (&row.settings, row.fingerprint));
-                Some(guarded(&(url, values), ""))
+                // The approver has seen the differences from this version.
+                let replaced = self.connection(url).map(|row| row.version);
+                Some(guarded(&(url, replaced, values), ""))
             }
             // A single restore needs no approval either.
             C::MassRestore(_) => whole(false),

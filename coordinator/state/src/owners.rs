@@ -35,6 +35,22 @@ impl MoveSettings {
     }
 }
 
+/// Whether two paths differ only in their spelling. Only their host could resolve symbolic links.
+fn is_same_path(one: &str, other: &str) -> bool {
+    fn names(path: &str) -> Vec<&str> {
+        let mut names = Vec::new();
+        for name in path.split('/') {
+            match name {
+                "" | "." => {}
+                ".." => drop(names.pop()),
+                name => names.push(name),
+            }
+        }
+        names
+    }
+    one == other || names(one) == names(other)
+}
+
 impl State {
     /// The settings of an item's latest move, until that ends.
     pub fn settings_of_move(&self, item: ItemId) -> MoveSettings {
@@ -100,7 +116,7 @@ impl State {
             Some(uuid) => Vec::from_iter(self.items_of_machine(uuid)),
             None => {
                 let has_disk = |other: &ItemSpec| {
-                    let is_shared = |path: &str| spec.disks.iter().any(|disk| disk.path == path);
+                    let is_shared = |path: &str| spec.disks.iter().any(|disk| is_same_path(&disk.path, path));
                     other.host == spec.host && other.disks.iter().any(|disk| is_shared(&disk.path))
                 };
                 let is_same = |id: &ItemId, other: &ItemSpec| {
@@ -134,15 +150,23 @@ impl State {
         (!row.protected && own != Some(last)).then_some(last)
     }
 
+    /// Another item that protects the same VM or disks now.
+    pub fn parallel_protection(
+        &self,
+        own: Option<ItemId>,
+        spec: &ItemSpec,
+        machine: Option<&MachineSpec>,
+    ) -> Option<ItemId> {
+        let is_parallel = |item: &ItemId| own != Some(*item) && self.items.get(item).is_some_and(|row| row.protected);
+        self.items_of_same_source(spec, machine).into_iter().find(is_parallel)
+    }
+
     /// The other item that would be left to protect the same VM or disks, if this one were unprotected.
     pub(crate) fn successor_of(&self, item: ItemId) -> Option<&ItemSpec> {
         let row = self.items.get(&item).filter(|row| row.protected)?;
         self.points_of(item).next()?;
-        let same = self.items_of_same_source(&row.spec, self.machines.get(&item).map(|row| &row.spec));
-        let mut others = same
-            .into_iter()
-            .filter(|other| *other != item)
-            .filter_map(|other| self.items.get(&other));
-        Some(&others.find(|other| other.protected)?.spec)
+        let machine = self.machines.get(&item).map(|row| &row.spec);
+        let other = self.parallel_protection(Some(item), &row.spec, machine)?;
+        Some(&self.items.get(&other)?.spec)
     }
 }

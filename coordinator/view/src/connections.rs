@@ -114,6 +114,11 @@ fn check(settings: &v1::StoreConnection) -> Result<(), RequestError> {
             ("access_key_id", "is no account name")
         }
         _ if settings.ca_certificates.len() > TEXT_MAX => ("ca_certificates", "must have at most 16 KiB"),
+        _ if !settings.ca_certificates.is_empty()
+            && !settings.ca_certificates.contains("-----BEGIN CERTIFICATE-----") =>
+        {
+            ("ca_certificates", "has no certificate in PEM format")
+        }
         _ if settings.request_timeout_seconds > TIMEOUT_MAX_SECONDS => ("request_timeout", "must be an hour at most"),
         _ if settings.server_side_encryption.is_empty() && settings.kms_key_id.is_empty() => return Ok(()),
         _ if !is_s3 => ("server_side_encryption", "applies only to S3"),
@@ -139,9 +144,11 @@ fn check_credentials(settings: &v1::StoreConnection, credentials: Credentials) -
 }
 
 /// The stores that must show their vault and our claim through a changed connection.
-pub fn tested_stores(state: &State, url: &str) -> Vec<v1::TestedStore> {
+pub fn tested_stores(state: &State, settings: &v1::StoreConnection) -> Vec<v1::TestedStore> {
+    let saved = state.connection(&settings.url);
+    let may_be_outranked = saved.is_some_and(|saved| saved.settings.endpoint == settings.endpoint);
     let tested = state
-        .connected_stores(url)
+        .connected_stores(&settings.url)
         .into_iter()
         .filter_map(|(vault, number, url)| {
             let VaultState::Ready(claim) = state.vaults().get(&vault)?.state else {
@@ -159,6 +166,7 @@ pub fn tested_stores(state: &State, url: &str) -> Vec<v1::TestedStore> {
                     known: String::new(),
                 }),
                 header: claim.header.to_vec().into(),
+                may_be_outranked,
             })
         });
     tested.collect()

@@ -113,6 +113,7 @@ fn ended_protections(state: &State, old: &ItemSpec, new: &ItemSpec, former: Form
     }
     let policy = |spec: &ItemSpec| Some(&state.policies().get(&spec.policy?)?.spec);
     match (policy(old), policy(new)) {
+        (Some(before), None) if before.schedule.is_empty() => {}
         (Some(before), None) => ended.push(format!(
             "policy {} has scheduled its backups, and now none does",
             before.name
@@ -176,6 +177,19 @@ pub fn of_move(
     Ok(change)
 }
 
+/// Who gains access through a second item of the same VM or disks. No protection ends.
+fn parallel_warnings(state: &State, first: ItemId, new: &ItemSpec, now: Time) -> Vec<String> {
+    let Some(row) = state.items().get(&first) else {
+        return Vec::new();
+    };
+    let access = compare(state, (first, &row.spec), new, Former::Stays, now).access;
+    let gains = access
+        .iter()
+        .filter(|access| access.change() == Some(AccessChange::Gains));
+    let sentence = |gain: &v1::ChangedAccess| format!("{}; item {} has the same disks", gain.sentence(), row.spec.name);
+    gains.map(sentence).collect()
+}
+
 /// Warnings for a command that protects a VM or disks again, or gives an item other labels. Empty if their owner stays the same.
 pub fn warnings(state: &State, command: &Command, now: Time) -> Vec<String> {
     let (own, new, machine) = match command {
@@ -190,6 +204,10 @@ pub fn warnings(state: &State, command: &Command, now: Time) -> Vec<String> {
         _ => return Vec::new(),
     };
     let elsewhere = machine.and_then(|machine| state.protection_elsewhere(own, new, machine));
+    let parallel = machine.and_then(|machine| state.parallel_protection(own, new, machine));
+    if let Some(item) = parallel.filter(|_| elsewhere.is_none()) {
+        return parallel_warnings(state, item, new, now);
+    }
     let former = if elsewhere.is_some() {
         Former::Stays
     } else {

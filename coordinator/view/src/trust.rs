@@ -31,3 +31,15 @@ pub fn message(state: &State, trust: &Trust) -> v1::Trust {
         vaults: vaults.collect(),
     }
 }
+
+/// Warns if an item's host may not back up into the item's vault.
+pub fn host_warning(state: &State, spec: &v1::ItemSpec) -> Option<String> {
+    let (worker, vault) = (
+        state.worker_named(&spec.host)?,
+        resolve::vault(state, &spec.vault).ok()?,
+    );
+    let (host, name) = (&spec.host, &spec.vault);
+    (!state.trust(worker).covers(vault)).then(|| {
+        format!("worker {host} is not trusted with vault {name}, so the item's backups wait; see `tresor worker trust`")
+    })
+}

@@ -16,6 +16,7 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
 use tresor_worker_host::blocking::blocking;
+use tresor_worker_pipeline::error::cause;
 use tresor_worker_pipeline::home::{Connections, Stores};
 
 use super::failure::Failure;
@@ -93,9 +94,11 @@ async fn test_store(tested: &v1::TestedStore, config: &StoreConfig) -> Result<()
             number: check.number,
             cluster: ClusterId(check.cluster),
         };
-        check_standing(store.as_ref(), vault, ours)
-            .await
-            .map_err(|error| failure(url, error))?;
+        if let Err(error) = check_standing(store.as_ref(), vault, ours).await
+            && !(tested.may_be_outranked && matches!(cause(&error), Error::Vault(VaultError::TakenOver(..))))
+        {
+            return Err(failure(url, error));
+        }
     }
     // A conditional put of an existing object needs the right to write, and leaves nothing that a lock could keep.
     if check.number > 0 && !config.overwrites {

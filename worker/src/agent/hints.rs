@@ -175,7 +175,7 @@ fn of_storage(error: &Error) -> Option<&'static str> {
     }
     Some(match cause(error) {
         Error::Backend(BackendError::Denied { .. }) => {
-            "check the credentials of the store on this worker, and their permissions"
+            "check the store's credentials and their permissions, in its connection or on the worker that opens it"
         }
         Error::Backend(BackendError::Configuration { .. } | BackendError::Refused { .. }) => {
             "check the vault's URL, and [stores.\"URL\"] in this worker's configuration"

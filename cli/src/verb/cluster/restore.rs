@@ -196,7 +196,7 @@ fn text(shown: &RefoundedOutput, data: &Path) -> String {
          This is an administrator's token, and is shown only once. Next:\n\
          \u{20} tresor coordinator start --data {}\n\
          \u{20} tresor login {} --ca-fingerprint {}\n\
-         \u{20} tresor cluster join-token create --role worker --uses N\n\
+         \u{20} tresor cluster join-token create --role worker --uses N, with --trust source for hypervisors: no worker keeps its trust\n\
          \u{20} tresor worker start --join {} --token-file FILE, on every worker\n\
          The workers claim the vaults ({}) and find newer points in them. Check the result, then run: tresor cluster confirm-clock",
         human::plain(&shown.cluster),

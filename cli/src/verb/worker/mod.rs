@@ -147,7 +147,7 @@ async fn trust(app: &App, args: WorkerTrustArgs) -> Result<Answer, CliError> {
     let limits = trust_limits(&worker);
     if limits.is_some() {
         app.screen
-            .note("the host keeps the mounts and credentials that it had; remove or rotate them");
+            .note("if the host has mounts or credentials beyond this trust, remove or rotate them");
     }
     let limits = limits.unwrap_or_else(|| String::from("full trust"));
     Ok(app

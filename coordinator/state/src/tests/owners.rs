@@ -62,6 +62,20 @@ fn the_same_disks_under_another_name_need_it_in_one_vault_too() {
 }
 
 #[test]
+fn another_spelling_of_a_path_names_the_same_disk() {
+    let mut bench = two_vaults(DAMAGE_FORM);
+    bench.does(Command::Unprotect { item: ITEM });
+    for prefix in ["/.", "/", "/bin/.."] {
+        let (item, mut spec) = (item_id(9), item_spec("web", OTHER));
+        spec.disks.iter_mut().for_each(|disk| disk.path.insert_str(0, prefix));
+        assert!(
+            bench.is_guarded(Command::Protect { item, spec, also: true }),
+            "{prefix}"
+        );
+    }
+}
+
+#[test]
 fn an_item_that_changes_to_those_disks_needs_it_too() {
     let mut bench = two_vaults(DAMAGE_FORM);
     let item = item_id(9);

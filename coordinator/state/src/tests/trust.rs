@@ -72,15 +72,17 @@ impl Bench {
     }
 
     pub(super) fn is_guarded(&self, command: Command) -> bool {
+        self.guarded(command).is_some()
+    }
+
+    fn guarded(&self, command: Command) -> Option<crate::guarded::Guarded> {
         let (now, actor, key) = (self.now, PERSON, None);
-        self.state
-            .guard(&Entry {
-                now,
-                actor,
-                key,
-                command,
-            })
-            .is_some()
+        self.state.guard(&Entry {
+            now,
+            actor,
+            key,
+            command,
+        })
     }
 }
 
@@ -172,8 +174,12 @@ fn a_connection_reaches_only_trusted_workers_and_its_changes_need_an_approval() 
     let (mut bench, trusted) = current();
     let (source, limited, far) = (bench.source("hv1"), bench.worker("g2", 1), VaultId([0x77; 16]));
     bench.upgrade_workers();
-    assert!(bench.is_guarded(connect("s3://remote")));
+    let first = bench.guarded(connect("s3://remote")).unwrap();
     bench.does(connect("s3://remote"));
+    assert!(
+        bench.guarded(connect("s3://remote")).unwrap().0 != first.0,
+        "an approval covers one version"
+    );
     bench.does(Command::AddVault(VaultSpec {
         url: String::from("s3://remote/far"),
         ..vault_spec(far, "far")

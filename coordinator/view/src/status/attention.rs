@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tresor_coordinator_leader::gateways::vaults_without_gateway;
 use tresor_coordinator_leader::placement;
 use tresor_coordinator_state::command::{VaultOrigin, Work};
 use tresor_coordinator_state::entry::Time;
@@ -471,6 +472,14 @@ fn hosts_away(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
     let silent: Vec<&str> = silent.map(|(name, _)| name).collect();
     if !silent.is_empty() {
         said.push(format!("Offline workers: {}", listed(silent)));
+    }
+    let limited = Vec::from_iter(state.limited_workers().map(|(worker, _)| worker));
+    let unserved = vaults_without_gateway(state, presence, &limited, seen.now_ms);
+    if !unserved.is_empty() {
+        said.push(format!(
+            "Source workers cannot back up or restore, because no gateway of these vaults is online: {}. Start a worker with full trust",
+            listed(Vec::from_iter(unserved.iter().map(String::as_str)))
+        ));
     }
     if items.unreachable.count > 0 {
         said.push(format!(

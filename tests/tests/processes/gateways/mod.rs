@@ -74,6 +74,19 @@ fn a_source_worker_backs_up_deduplicates_and_restores_after_garbage_collection()
     let listed = cluster.verb(&["worker", "show", "hv1"]);
     assert_eq!(listed["trust"]["level"], "source", "{listed}");
     cluster.assert_all_jobs_succeed();
+
+    cluster.verb(&["worker", "trust", "g1", "source"]);
+    let status = cluster.run(&["status"], &[]);
+    assert!(
+        status.stdout.contains("no gateway of these vaults is online: main"),
+        "{status}"
+    );
+    let target = format!("hv1:{}", cluster.text("never.img"));
+    let preview = cluster.run(&["restore", "web", "--to", &target, "--dry-run"], &[]);
+    assert!(
+        preview.to_string().contains("no gateway of the vault is online"),
+        "{preview}"
+    );
 }
 
 #[test]

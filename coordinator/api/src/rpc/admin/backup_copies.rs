@@ -65,6 +65,10 @@ impl Services {
                 resolve::vault(state, &message.to_vault)?,
                 &owner_change::move_settings(state, &message)?,
             );
+            if state.items().get(&item).is_some_and(|row| row.spec.vault == target.0) {
+                let rule = format!("must be another vault than {}", message.to_vault);
+                return Err(Refused::invalid("to_vault", rule));
+            }
             Ok(owner_change::of_move(state, item, target, self.now(state))?)
         })
         .await

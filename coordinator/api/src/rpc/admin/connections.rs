@@ -96,7 +96,7 @@ impl Services {
             _ => (message.secret.clone(), message.session_token.clone()),
         };
         Ok(v1::ConnectionTest {
-            stores: connections::tested_stores(state, &settings.url),
+            stores: connections::tested_stores(state, &settings),
             connection: Some(v1::SecretConnection {
                 settings: Some(settings),
                 secret,

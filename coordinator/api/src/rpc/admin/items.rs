@@ -126,6 +126,9 @@ impl Services {
         };
         let mut item = self.item_of(self.change(caller, kind, key, compared).await?)?;
         item.warnings.extend(warnings);
+        let distrust = |state: &State| tresor_coordinator_view::trust::host_warning(state, item.spec.as_ref()?);
+        let distrust = self.handle.read(distrust);
+        item.warnings.extend(distrust);
         Ok(item)
     }
 

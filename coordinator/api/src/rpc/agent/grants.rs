@@ -1,6 +1,6 @@
 //! Sends source workers to gateways, and tells the gateways what each of them may read and write.
 
-use tresor_coordinator_leader::gateways::{gateways, is_gateway};
+use tresor_coordinator_leader::gateways::{gateways, has_gateway, is_gateway};
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{StoreRequirement, Work};
 use tresor_coordinator_state::entry::Time;
@@ -53,13 +53,20 @@ impl AgentService {
     /// Prepares a probe for its worker. A probe that exceeds the worker's trust is answered here instead.
     pub(super) fn routed_look(&self, worker: WorkerId, mut look: v1::Look) -> Option<v1::Look> {
         let refusal = self.services.handle.read(|state| {
-            let why = distrust_of_look(state, worker, &look);
+            let mut why = distrust_of_look(state, worker, &look).map(|why| why.to_string());
             if let Some(vault) = look.vault.as_mut().filter(|_| state.is_source(worker)) {
                 let access = v1::GatewayAccess {
                     lease: None,
                     look: look.id,
                 };
                 self.route(state, vault, StoreRequirement::Any, access);
+                let now_ms = self.services.clock.monotonic_ms();
+                let is_served = |id| has_gateway(state, &self.services.known(), (id, StoreRequirement::Any), now_ms);
+                if !VaultId::from_slice(&vault.id).is_ok_and(is_served) {
+                    why.get_or_insert_with(|| {
+                        String::from("is a source worker, and no gateway of the vault is online")
+                    });
+                }
             }
             why.map(|why| format!("worker {} {why}", convert::worker_name(state, worker)))
         });

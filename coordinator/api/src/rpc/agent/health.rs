@@ -94,7 +94,7 @@ impl AgentService {
                 stores: checks::all_claim_checks(state, worker),
                 faults: faults.collect(),
                 is_source: state.is_source(worker),
-                vaults_without_gateway: vaults_without_gateway(state, &presence, worker, now_ms),
+                vaults_without_gateway: vaults_without_gateway(state, &presence, &[worker], now_ms),
             }
         }))
     }
