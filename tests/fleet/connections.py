@@ -74,6 +74,7 @@ def long_rotation():
     fails_at_once("refused", "set", BUCKET, "--endpoint", "http://127.0.0.1:9", "--allow-http", *first)
     fails_at_once("permission", "set", BUCKET, *ENDPOINT, "--access-key-id", "first", "--secret-file", "second")
     fails_at_once("NoSuchBucket", "set", "s3://absent", *ENDPOINT, *user("global", "readwrite"))
+    fails_at_once("is empty", "set", BUCKET, *ENDPOINT, *first, "--ca-certificates-file", "/dev/null")
     assert tresor("connection", "list")["connections"] == []
     tresor("connection", "set", BUCKET, *ENDPOINT, *first)
     tresor("vault", "create", "far", "--store", URL)

@@ -95,6 +95,9 @@ pub(super) async fn run(app: &App, verb: ConnectionVerb) -> Result<Answer, CliEr
 
 fn settings(args: &ConnectionSetArgs) -> Result<v1::StoreConnection, CliError> {
     let certificates = args.ca_certificates_file.as_deref().map(read_text).transpose()?;
+    if certificates.as_ref().is_some_and(|text| text.trim().is_empty()) {
+        return Err(CliError::usage("the file of --ca-certificates-file is empty"));
+    }
     Ok(v1::StoreConnection {
         url: args.url.clone(),
         endpoint: args.endpoint.clone().unwrap_or_default(),
