@@ -58,6 +58,8 @@ remember_owner = 0
 swtpm_user = "libvirt-qemu"
 swtpm_group = "libvirt-qemu"
 CONF
+# Two hosts of a test share one network namespace, and would race for the same VNC port.
+echo "remote_display_port_min = $((5900 + $(basename "$at" | cksum | cut -d ' ' -f 1) % 97 * 100))" >>/etc/libvirt/qemu.conf
 cat >/etc/libvirt/libvirtd.conf <<'CONF'
 unix_sock_group = "libvirt"
 unix_sock_rw_perms = "0770"
