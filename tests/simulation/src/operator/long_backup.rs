@@ -87,7 +87,7 @@ impl Operator<'_> {
 
     /// Returns whether the backup has ended within the window. Else it is cancelled, or its workers crash.
     fn backs_up_for_a_night(&mut self, night: u32) -> bool {
-        trace::command(&format!("backup --item {ITEM} --limit-upload 4MiB --detach"));
+        trace::command(&format!("backup --item {ITEM} --limit-upload 4MiB/s --detach"));
         let limit = Some(v1::LimitRule {
             upload: Some(RATE),
             ..Default::default()
