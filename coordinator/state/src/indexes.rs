@@ -9,6 +9,7 @@ use super::backlog::BacklogRow;
 use super::command::Work;
 use super::entry::{IdempotencyKey, Time};
 use super::machines::Machine;
+use super::owners::disk_key;
 use super::queue::{PlacementTables, Queue, needs};
 use super::rows::{CachedReply, Item, Job, JobState, Point};
 use super::stores::StoreTask;
@@ -25,6 +26,8 @@ pub(super) struct SecondaryIndexes {
     /// Items by name. A name repeats only if a user asked for that.
     pub(super) item_names: BTreeMap<String, BTreeSet<ItemId>>,
     pub(super) machine_items: BTreeMap<MachineId, BTreeSet<ItemId>>,
+    /// The items of each disk, by [`disk_key`].
+    pub(super) disk_items: BTreeSet<([u8; 16], ItemId)>,
     /// Each source's copy items.
     pub(super) copy_items: BTreeMap<ItemId, BTreeSet<ItemId>>,
     pub(super) vault_names: BTreeMap<String, VaultId>,
@@ -151,6 +154,13 @@ impl SecondaryIndexes {
     pub(super) fn note_item(&mut self, change: Change, id: ItemId, item: &Item) {
         put_under(&mut self.item_names, item.spec.name.clone(), id, change);
         put(&mut self.all_items_of, (item.spec.vault, id), change);
+        for disk in &item.spec.disks {
+            put(
+                &mut self.disk_items,
+                (disk_key(&item.spec.host, &disk.path), id),
+                change,
+            );
+        }
         if item.protected {
             count(&mut self.items_of, item.spec.vault, change);
         }

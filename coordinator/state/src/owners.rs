@@ -9,6 +9,7 @@ use tresor_vocabulary::ids::{ItemId, PolicyId, VaultId};
 use crate::State;
 use crate::command::{ItemSpec, MachineSpec};
 use crate::differences::{differences, pairs};
+use crate::machines::VmLocator;
 use crate::rows::Job;
 use crate::tagged::Tagged;
 use crate::work::CopyPurpose;
@@ -35,20 +36,18 @@ impl MoveSettings {
     }
 }
 
-/// Whether two paths differ only in their spelling. Only their host could resolve symbolic links.
-fn is_same_path(one: &str, other: &str) -> bool {
-    fn names(path: &str) -> Vec<&str> {
-        let mut names = Vec::new();
-        for name in path.split('/') {
-            match name {
-                "" | "." => {}
-                ".." => drop(names.pop()),
-                name => names.push(name),
-            }
+/// Identifies a disk of a host, in any spelling of its path. Only that host could resolve symbolic links.
+pub(crate) fn disk_key(host: &str, path: &str) -> [u8; 16] {
+    let mut names = Vec::new();
+    for name in path.split('/') {
+        match name {
+            "" | "." => {}
+            ".." => drop(names.pop()),
+            name => names.push(name),
         }
-        names
     }
-    one == other || names(one) == names(other)
+    let hash = blake3::hash(format!("{host}\0{}", names.join("/")).as_bytes());
+    *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
 }
 
 impl State {
@@ -110,22 +109,36 @@ impl State {
         differences(values(old), values(&settings.apply(old, old.vault)))
     }
 
+    fn items_of_disk(&self, host: &str, path: &str) -> impl Iterator<Item = ItemId> + use<'_> {
+        let key = disk_key(host, path);
+        let of_disk = self
+            .views
+            .disk_items
+            .range((key, ItemId([0; 16]))..=(key, ItemId([u8::MAX; 16])));
+        of_disk.map(|(_, item)| *item)
+    }
+
     /// The items of the same VM, or with one of the same disks, in any vault. Copy items do not count.
     pub(crate) fn items_of_same_source(&self, spec: &ItemSpec, machine: Option<&MachineSpec>) -> Vec<ItemId> {
-        let mut items = match machine.and_then(|machine| machine.at.id()) {
-            Some(uuid) => Vec::from_iter(self.items_of_machine(uuid)),
-            None => {
-                let has_disk = |other: &ItemSpec| {
-                    let is_shared = |path: &str| spec.disks.iter().any(|disk| is_same_path(&disk.path, path));
-                    other.host == spec.host && other.disks.iter().any(|disk| is_shared(&disk.path))
-                };
-                let is_same = |id: &ItemId, other: &ItemSpec| {
-                    let known = machine.and_then(|machine| Some((machine, self.machines.get(id)?)));
-                    has_disk(other) || known.is_some_and(|(machine, known)| known.spec.at == machine.at)
-                };
-                let same = self.items.iter().filter(|(id, row)| is_same(id, &row.spec));
-                same.map(|(id, _)| *id).collect()
-            }
+        let is_same_vm = |item: &ItemId| {
+            let at = self.machines.get(item).map(|row| &row.spec.at);
+            at == machine.map(|machine| &machine.at)
+                && self.items.get(item).is_some_and(|row| row.spec.host == spec.host)
+        };
+        let mut items: Vec<ItemId> = match machine.map(|machine| &machine.at) {
+            None => spec
+                .disks
+                .iter()
+                .flat_map(|disk| self.items_of_disk(&spec.host, &disk.path))
+                .collect(),
+            Some(VmLocator::Qmp(_)) => self.machines.iter().map(|(item, _)| *item).filter(is_same_vm).collect(),
+            // An offer names only its item.
+            Some(VmLocator::Offered) => self.items_named(&spec.name).filter(is_same_vm).collect(),
+            Some(at) => at
+                .id()
+                .into_iter()
+                .flat_map(|uuid| self.items_of_machine(uuid))
+                .collect(),
         };
         items.retain(|item| !self.copy_links.contains(item));
         items

@@ -76,6 +76,24 @@ fn another_spelling_of_a_path_names_the_same_disk() {
 }
 
 #[test]
+fn offered_vms_are_the_same_only_if_their_names_are() {
+    let mut bench = two_vaults(DAMAGE_FORM);
+    let machine = MachineSpec::new(VmLocator::Offered);
+    let named = |name| ItemSpec {
+        disks: Vec::new(),
+        ..item_spec(name, VAULT)
+    };
+    bench.does(Command::ProtectMachine {
+        item: item_id(9),
+        spec: named("first"),
+        machine: machine.clone(),
+        also: false,
+    });
+    let twin = |name| bench.state.parallel_protection(None, &named(name), Some(&machine));
+    assert_eq!((twin("first"), twin("second")), (Some(item_id(9)), None));
+}
+
+#[test]
 fn an_item_that_changes_to_those_disks_needs_it_too() {
     let mut bench = two_vaults(DAMAGE_FORM);
     let item = item_id(9);

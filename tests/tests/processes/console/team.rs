@@ -104,6 +104,8 @@ fn long_a_dead_hosts_items_come_back_elsewhere_by_clicks() {
     let second = format!("file://{}", cluster.text("second"));
     cluster.verb(&["vault", "store", "add", "main", &second, "--yes"]);
     apply_plan(&cluster);
+    let other = format!("file://{}", cluster.text("other"));
+    cluster.verb(&["vault", "create", "other", "--store", &other]);
     every_page_can_be_used(&mut browser, &console);
 }
 
@@ -119,6 +121,7 @@ fn every_page_can_be_used(browser: &mut Browser, console: &Console) {
         "/find?q=a",
         "/item?name=web",
         "/item/edit?item=web",
+        "/item/move?item=web&to=other",
         "/tokens",
         "/vaults/new",
         "/items?state=not+safe",
