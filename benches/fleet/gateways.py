@@ -17,8 +17,8 @@ from report import machine
 
 DISK_BYTES = 1 << 30
 ROUNDS = 5
-# Direct backups need the index as well, so it has a worker of its own.
-INDEX, GATEWAY, SOURCE = "w1", "w2", "w3"
+# The gateway also has the index, as a single backup server does.
+GATEWAY, SOURCE = "w1", "w2"
 
 
 @dataclass
@@ -65,17 +65,13 @@ def main() -> None:
     work.mkdir(parents=True, exist_ok=True)
     direct, relayed = [], []
     with tempfile.TemporaryDirectory(dir=work) as folder, Cluster(program, Path(folder), first_port=10_000) as cluster:
-        cluster.start(coordinators=1, workers=2, separate_index=True)
-        # Jobs prefer the gateways that are not drained.
-        cluster.run("worker", "drain", INDEX)
+        cluster.start(coordinators=1, workers=1)
         add_source(cluster)
         make_disk(cluster.disk("original"))
         for number in range(ROUNDS):
             direct.append(first_backup(cluster, f"direct-{number}", GATEWAY))
             relayed.append(first_backup(cluster, f"relayed-{number}", SOURCE))
             print(direct[-1], relayed[-1], file=sys.stderr, flush=True)
-        if cluster.slots()[GATEWAY] > 0:
-            raise SystemExit("the gateway has got index slots")
 
     median = statistics.median
     cpu_ratio = median(backup.gateway_seconds / backup.source_seconds for backup in relayed)
