@@ -77,6 +77,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         "SiteMachineReport",
         "SiteStartPlan",
         "LimitedWorkers",
+        "RegisterResponse",
+        "StoreConnections",
+        "StartItemMoveRequest",
+        "ItemLabels",
     ];
     let in_file = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default, deny_unknown_fields)]";
     let printed = printed.map(|name| (name, "#[derive(serde::Serialize)]"));
