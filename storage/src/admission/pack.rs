@@ -1,12 +1,13 @@
 //! Checks a pack by its own bytes. Pure.
 
 use crate::bounds::{FRAME_CHUNKS_PLAIN_MAX, GRAIN};
+use crate::buffers::Pool;
 use crate::error::{FormatError, Result};
 use crate::ids::PackId;
 use crate::pack::{Footer, FooterFrame, PackKeys, PackShape};
 use crate::recipe::{Reference, references_of};
 use crate::seal::{FRAME_OVERHEAD, FrameHeader, FrameKind};
-use crate::vault::{Vault, check_chunk, open_pieces};
+use crate::vault::{Vault, check_chunk, open_pieces_in};
 
 /// A pack that only has leaves needs about a million hints. Leaves that repeat one chunk compress so well that memory needs a bound.
 const REFERENCES_MAX: usize = 1 << 22;
@@ -28,9 +29,11 @@ pub(super) fn check(vault: &Vault, id: PackId, object: &[u8]) -> Result<CheckedP
     let footer = Footer::decode(&footer_plain)?;
     FormatError::check_same("number of frames", &footer.frames.len(), &frames.len())?;
     let mut references = Vec::new();
+    // All frames share one buffer, which stays in the processor's cache.
+    let plaintext = Pool::new(FRAME_CHUNKS_PLAIN_MAX, 1);
     for (listed, frame) in footer.frames.iter().zip(frames) {
         check_listed(listed, frame)?;
-        let pieces = open_pieces(&keys, listed.kind, sealed(frame))?;
+        let pieces = open_pieces_in(&keys, listed.kind, sealed(frame), &plaintext)?;
         FormatError::check_same("number of pieces", &listed.pieces.len(), &pieces.len())?;
         for ((length, id), (_, piece)) in listed.pieces.iter().zip(pieces.iter()) {
             let unit = match listed.kind {

@@ -21,6 +21,8 @@ use super::wire::MESSAGE_MAX;
 
 /// The default port for calls between workers.
 pub const PORT: u16 = 7422;
+/// The largest HTTP/2 frame that others may send. Each frame wakes a task, and the default of 16 KiB makes a gateway's uploads costly.
+const HTTP2_FRAME_MAX: u32 = 128 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listen {
@@ -106,6 +108,7 @@ pub(super) async fn start(
         .max_decoding_message_size(MESSAGE_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
     let server = http2::server()
+        .max_frame_size(HTTP2_FRAME_MAX)
         .trace_fn(|request| trace::call(request.headers(), request.uri().path()))
         .add_routes(services.add_service(service));
     let stopped = stop.clone().cancelled_owned();

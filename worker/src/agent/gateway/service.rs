@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tresor_proto::v1;
 use tresor_proto::v1::gateway_server::{Gateway, GatewayServer};
 use tresor_storage::bounds::PACK_MAX;
+use tresor_storage::buffers::ReusableBuffer;
 use tresor_storage::vault::piece_source::PIECES_BYTES_MAX;
 use tresor_vocabulary::ids::WorkerId;
 use tresor_worker_host::blocking::lock;
@@ -154,8 +155,8 @@ impl GatewayService {
         let fits = |buffer: &BytesMut| (length..=length + length / 4).contains(&buffer.capacity());
         match spare.iter().position(fits) {
             Some(position) => spare.swap_remove(position),
-            // Packs differ a little in length.
-            None => BytesMut::with_capacity(length + length / 8),
+            // Packs differ a little in length. A directory store writes an aligned buffer past the page cache.
+            None => ReusableBuffer::with_capacity(length + length / 8),
         }
     }
 
