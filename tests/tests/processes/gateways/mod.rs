@@ -135,3 +135,9 @@ fn long_no_job_fails_when_one_of_two_gateways_is_killed() {
 fn long_a_connection_is_tested_kept_from_sources_and_rotated_during_a_backup() {
     run_case("fleet/connections.py", "long_rotation");
 }
+
+#[test]
+#[ignore = "long tier"]
+fn long_no_backup_of_a_source_worker_relies_on_an_archived_pack() {
+    run_case("fleet/archived.py", "long_archived");
+}
