@@ -228,8 +228,11 @@ group_machines() {
 
 group_files_image() { after_packages scripts/files-image.sh --once "$cache/files-image"; }
 
-# The plugin for Proxmox VE parses answers with this module.
-perl_json() { path_from /usr/share/perl5/JSON.pm libjson-perl; }
+# The plugin for Proxmox VE parses answers with a Perl module, and restores with nbdcopy.
+proxmox_plugin() {
+    path_from /usr/share/perl5/JSON.pm libjson-perl
+    command_from nbdcopy libnbd-bin
+}
 
 group_providers() {
     command_from ceph-mon
@@ -238,14 +241,14 @@ group_providers() {
     compgen -G '/usr/lib/*/libvirt/storage-backend/libvirt_storage_backend_rbd.so' >/dev/null || package libvirt-daemon-driver-storage-rbd
     command_from sshd openssh-server
     command_from fusermount3 fuse3
-    perl_json
+    proxmox_plugin
     conda_servers powershell=7.6.6
 }
 
 group_deployment() {
     group_dist
     group_monitoring
-    perl_json
+    proxmox_plugin
     python_tools deployment
     command_from openssl
     # The hook dns-update is tested with a BIND of the test's own.
