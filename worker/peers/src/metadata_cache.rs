@@ -4,16 +4,19 @@
 //! would miss every time. So a full cache keeps the entries that were used lately, and refuses new ones.
 //!
 //! The reader authenticates each entry, so files need neither a lock nor fsync, and anybody may delete them.
+//! A backup needs no disk of its worker, so a call that hangs counts as a miss.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use tokio::sync::Semaphore;
 use tresor_storage::bounds::SMALL_OBJECT_MAX;
 use tresor_storage::vault::{MetadataCache, MetadataKey};
 use tresor_vocabulary::ids::hex;
@@ -30,6 +33,10 @@ const EXPIRED: Duration = Duration::from_secs(35 * 24 * 3600);
 const ROOM: u64 = 1 << 30;
 /// A file takes whole blocks of this size.
 const BLOCK: u64 = 4096;
+/// After a call has taken this long, jobs go on without the cache until a call returns.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Concurrent calls. A hung disk keeps this many threads of the blocking pool.
+const CALLS_MAX: usize = 4;
 
 /// The cache in a directory. It costs no I/O before its first use.
 #[derive(Clone)]
@@ -40,6 +47,8 @@ struct Directory {
     bytes_max: u64,
     /// `None` before the first scan.
     usage: Mutex<Option<Usage>>,
+    calls: Arc<Semaphore>,
+    is_hung: AtomicBool,
 }
 
 #[derive(Clone, Copy)]
@@ -50,21 +59,52 @@ struct Usage {
 
 impl DiskCache {
     pub(crate) fn new(path: PathBuf, bytes_max: u64) -> Self {
-        let usage = Mutex::default();
-        Self(Arc::new(Directory { path, bytes_max, usage }))
+        Self(Arc::new(Directory {
+            path,
+            bytes_max,
+            usage: Mutex::default(),
+            calls: Arc::new(Semaphore::new(CALLS_MAX)),
+            is_hung: AtomicBool::new(false),
+        }))
+    }
+
+    /// Runs a blocking call, unless the disk hangs.
+    async fn call<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&Directory) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let directory = Arc::clone(&self.0);
+        // Without a call in progress, nothing would end this state.
+        if directory.is_hung.load(Ordering::Relaxed) && directory.calls.available_permits() < CALLS_MAX {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        let calling = async {
+            let permit = Arc::clone(&directory.calls).acquire_owned().await;
+            blocking(move || {
+                let result = call(&directory);
+                directory.is_hung.store(false, Ordering::Relaxed);
+                drop(permit);
+                result
+            })
+            .await
+        };
+        tokio::time::timeout(CALL_TIMEOUT, calling).await.unwrap_or_else(|_| {
+            self.0.is_hung.store(true, Ordering::Relaxed);
+            Err(io::ErrorKind::TimedOut.into())
+        })
     }
 }
 
 #[async_trait]
 impl MetadataCache for DiskCache {
     async fn get(&self, key: MetadataKey) -> Option<Bytes> {
-        let directory = Arc::clone(&self.0);
-        blocking(move || directory.read(key, clock::system_time())).await.ok()
+        let read = self.call(move |directory| directory.read(key, clock::system_time()));
+        read.await.ok()
     }
 
     async fn put(&self, key: MetadataKey, bytes: Bytes) {
-        let directory = Arc::clone(&self.0);
-        if let Err(error) = blocking(move || directory.write(key, &bytes, clock::system_time())).await {
+        let written = self.call(move |directory| directory.write(key, &bytes, clock::system_time()));
+        if let Err(error) = written.await {
             tracing::debug!(%error, "cannot write to the metadata cache");
         }
     }
@@ -186,6 +226,24 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let hits = Vec::from_iter((0..5).map(|number| run(folder.path(), 10, 0..100, day(number))));
         assert_eq!((hits, entries(folder.path())), (vec![0, 10, 10, 10, 10], 10));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hung_disk_delays_one_call_and_the_cache_returns_with_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let cache = DiskCache::new(folder.path().to_owned(), 10 * BLOCK);
+        let key = MetadataKey([1; 16]);
+        cache.put(key, Bytes::from_static(b"recipe")).await;
+
+        let (resume, hang) = std::sync::mpsc::sync_channel::<()>(0);
+        let hung = cache.call(move |_| Ok(hang.recv().is_ok()));
+        let (hung, ()) = tokio::join!(hung, tokio::time::advance(CALL_TIMEOUT));
+        assert_eq!(hung.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert_eq!(futures::FutureExt::now_or_never(cache.get(key)), Some(None));
+
+        drop(resume);
+        drop(cache.0.calls.acquire_many(CALLS_MAX as u32).await);
+        assert_eq!(cache.get(key).await.unwrap(), b"recipe"[..]);
     }
 
     #[test]
