@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tonic::Status;
 use tresor_proto::v1::{self, ReadState, wanted_piece::Kind as KindMessage};
 use tresor_storage::Error;
-use tresor_storage::backend::BackendError;
+use tresor_storage::backend::{BackendError, RefusalCause};
 use tresor_storage::ids::{ChunkId, Location, PackId};
 use tresor_storage::index::LookupResult;
 use tresor_storage::vault::piece_source::{PieceKind, WantedPiece};
@@ -88,6 +88,8 @@ pub fn wanted_of(message: &v1::WantedPiece) -> Option<WantedPiece> {
 /// ◆ The error's own text may name the id of the piece that is really there, and that id would unlock the piece.
 pub fn state_of(error: &Error) -> Option<ReadState> {
     match error {
+        Error::While(_, cause) => state_of(cause),
+        Error::Backend(cause) if cause.is_archived() => Some(ReadState::Archived),
         error if error.is_unseen() => Some(ReadState::Unseen),
         error if error.is_missing() => Some(ReadState::Missing),
         error => error.is_lost().then_some(ReadState::Corrupt),
@@ -100,6 +102,7 @@ pub(super) fn check_state(state: i32, name: impl FnOnce() -> String) -> Result<(
         Ok(ReadState::Found) => return Ok(()),
         Ok(ReadState::Missing) => BackendError::NotFound(name()),
         Ok(ReadState::Corrupt) => BackendError::Unreadable(name(), "a gateway has found it damaged".into()),
+        Ok(ReadState::Archived) => BackendError::Denied("read", name(), RefusalCause::Archived.into()),
         Ok(ReadState::Unseen) | Err(_) => BackendError::Unseen(name(), "a gateway could not ask every store".into()),
     })
 }
@@ -131,4 +134,17 @@ pub fn damaged((pack, frame_offset): (PackId, Option<u32>)) -> v1::DamagedFrame 
 
 pub(super) fn damaged_of(message: v1::DamagedFrame) -> (PackId, Option<u32>) {
     (pack_id(&message.pack.unwrap_or_default()), message.frame_offset)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_source_worker_learns_that_a_pack_is_archived() {
+        let refusal = BackendError::Denied("read", "packs/1".into(), RefusalCause::Archived.into());
+        let error = Error::While("read a frame".into(), Box::new(refusal.into()));
+        let state = state_of(&error).expect("the error is about the data");
+        assert!(check_state(state.into(), String::new).is_err_and(|error| error.is_archived()));
+    }
 }

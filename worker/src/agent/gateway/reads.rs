@@ -59,6 +59,18 @@ async fn read_intact(vault: &Vault, name: &str, check: ObjectCheck) -> Result<By
     vault.read_small(name, SMALL_OBJECT_MAX, open).await
 }
 
+/// One archived pack fails the whole read. A plain error would make the source worker blame the credentials.
+fn all_archived(count: usize) -> v1::GatewayPieces {
+    let piece = v1::FoundPiece {
+        state: ReadState::Archived.into(),
+        length: 0,
+    };
+    v1::GatewayPieces {
+        pieces: vec![piece; count],
+        ..Default::default()
+    }
+}
+
 impl Client {
     pub(super) async fn read(&self, name: &str) -> Served<v1::GatewayObject> {
         let (grant, opened) = self.open(Freshness::Recent).await?;
@@ -88,7 +100,11 @@ impl Client {
         let wanted: Option<Vec<_>> = wanted.iter().map(wire::wanted_of).collect();
         let wanted = wanted.ok_or_else(|| GatewayError::invalid("a wanted piece is malformed"))?;
         let (mut pieces, mut data, mut has_missed) = (Vec::with_capacity(wanted.len()), Vec::new(), false);
-        for (wanted, found) in wanted.iter().zip(opened.pieces.read(&wanted).await?) {
+        let read = match opened.pieces.read(&wanted).await {
+            Err(error) if wire::state_of(&error) == Some(ReadState::Archived) => return Ok(all_archived(wanted.len())),
+            read => read?,
+        };
+        for (wanted, found) in wanted.iter().zip(read) {
             let (state, piece) = match found {
                 Ok(piece) => (ReadState::Found, piece),
                 Err(error) => {
