@@ -9,7 +9,7 @@ use super::backlog::BacklogRow;
 use super::command::Work;
 use super::entry::{IdempotencyKey, Time};
 use super::machines::Machine;
-use super::owners::disk_key;
+use super::owners::DiskKey;
 use super::queue::{PlacementTables, Queue, needs};
 use super::rows::{CachedReply, Item, Job, JobState, Point};
 use super::stores::StoreTask;
@@ -26,8 +26,8 @@ pub(super) struct SecondaryIndexes {
     /// Items by name. A name repeats only if a user asked for that.
     pub(super) item_names: BTreeMap<String, BTreeSet<ItemId>>,
     pub(super) machine_items: BTreeMap<MachineId, BTreeSet<ItemId>>,
-    /// The items of each disk, by [`disk_key`].
-    pub(super) disk_items: BTreeSet<([u8; 16], ItemId)>,
+    /// The items of each disk.
+    pub(super) disk_items: BTreeSet<(DiskKey, ItemId)>,
     /// Each source's copy items.
     pub(super) copy_items: BTreeMap<ItemId, BTreeSet<ItemId>>,
     pub(super) vault_names: BTreeMap<String, VaultId>,
@@ -157,7 +157,7 @@ impl SecondaryIndexes {
         for disk in &item.spec.disks {
             put(
                 &mut self.disk_items,
-                (disk_key(&item.spec.host, &disk.path), id),
+                (DiskKey::new(&item.spec.host, &disk.path), id),
                 change,
             );
         }

@@ -36,17 +36,33 @@ impl MoveSettings {
     }
 }
 
-/// Identifies a disk of a host, in any spelling of its path. Only that host could resolve symbolic links.
-pub(crate) fn disk_key(host: &str, path: &str) -> [u8; 16] {
-    let mut names = Vec::new();
-    for name in path.split('/') {
-        match name {
-            "" | "." => {}
-            ".." => drop(names.pop()),
-            name => names.push(name),
+/// Identifies a disk in any spelling of its path. Only its host could resolve symbolic links.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct DiskKey {
+    path: [u8; 16],
+    host: [u8; 8],
+}
+
+impl DiskKey {
+    /// An empty host stands for any worker with the item's labels.
+    pub(crate) fn new(host: &str, path: &str) -> Self {
+        let mut names = Vec::new();
+        for name in path.split('/') {
+            match name {
+                "" | "." => {}
+                ".." => drop(names.pop()),
+                name => names.push(name),
+            }
+        }
+        Self {
+            path: short_hash(&names.join("/")),
+            host: short_hash(host),
         }
     }
-    let hash = blake3::hash(format!("{host}\0{}", names.join("/")).as_bytes());
+}
+
+fn short_hash<const N: usize>(text: &str) -> [u8; N] {
+    let hash = blake3::hash(text.as_bytes());
     *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
 }
 
@@ -109,13 +125,24 @@ impl State {
         differences(values(old), values(&settings.apply(old, old.vault)))
     }
 
+    /// ◆ An item without a host may read this path on any host. Else a worker label would get around the two-person rule.
     fn items_of_disk(&self, host: &str, path: &str) -> impl Iterator<Item = ItemId> + use<'_> {
-        let key = disk_key(host, path);
-        let of_disk = self
-            .views
-            .disk_items
-            .range((key, ItemId([0; 16]))..=(key, ItemId([u8::MAX; 16])));
-        of_disk.map(|(_, item)| *item)
+        let (own, unbound) = (DiskKey::new(host, path), DiskKey::new("", path));
+        let keys = match host.is_empty() {
+            true => vec![(
+                DiskKey { host: [0; 8], ..own },
+                DiskKey {
+                    host: [u8::MAX; 8],
+                    ..own
+                },
+            )],
+            false => vec![(own, own), (unbound, unbound)],
+        };
+        let rows = keys.into_iter().flat_map(|(first, last)| {
+            let rows = (first, ItemId([0; 16]))..=(last, ItemId([u8::MAX; 16]));
+            self.views.disk_items.range(rows)
+        });
+        rows.map(|(_, item)| *item)
     }
 
     /// The items of the same VM, or with one of the same disks, in any vault. Copy items do not count.

@@ -76,6 +76,29 @@ fn another_spelling_of_a_path_names_the_same_disk() {
 }
 
 #[test]
+fn an_item_without_a_host_shares_its_path_with_every_host() {
+    let mut bench = two_vaults(DAMAGE_FORM);
+    let on = |host: &str, name: &str| {
+        let mut spec = item_spec(name, VAULT);
+        spec.host = host.to_owned();
+        spec.disks
+            .iter_mut()
+            .for_each(|disk| disk.path = format!("/{name}.img"));
+        spec
+    };
+    for (item, spec) in [(item_id(8), on("kvm-1", "bound")), (item_id(9), on("", "unbound"))] {
+        bench.does(Command::Protect {
+            item,
+            spec,
+            also: false,
+        });
+    }
+    let twin = |host, name| bench.state.parallel_protection(None, &on(host, name), None);
+    assert_eq!((twin("", "bound"), twin("kvm-2", "bound")), (Some(item_id(8)), None));
+    assert_eq!(twin("kvm-2", "unbound"), Some(item_id(9)));
+}
+
+#[test]
 fn offered_vms_are_the_same_only_if_their_names_are() {
     let mut bench = two_vaults(DAMAGE_FORM);
     let machine = MachineSpec::new(VmLocator::Offered);
