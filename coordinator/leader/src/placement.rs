@@ -602,7 +602,9 @@ pub fn explain(
         return Some(WaitReason::SecondKey);
     }
     let mut present = state.workers().iter().filter(|(_, worker)| !worker.removed);
-    let is_fit = |(id, worker): (&WorkerId, _)| unfit_for_work(state, presence, *id, worker, job).is_none();
+    let is_fit = |(id, worker): (&WorkerId, _)| {
+        unfit_for_work(state, presence, *id, worker, job).is_none() && !lacks_gateway(state, presence, *id, job, now_ms)
+    };
     if is_backup && presence.holds_backups(now_ms) && present.any(is_fit) {
         return Some(WaitReason::Index);
     }

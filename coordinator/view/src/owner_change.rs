@@ -168,6 +168,9 @@ pub fn of_move(
     let old = &found(state.items().get(&item), "item", item)?.spec;
     let new = settings.apply(old, vault);
     let mut change = compare(state, (item, old), &new, Former::Continues, now);
+    change
+        .ended_protections
+        .extend(crate::trust::distrust(state, &new.host, vault));
     if let Some(why) = state.copies_block_move(item, vault) {
         change.refusal = why;
     } else if settings.changes_policy && copy_vault(state, &new) == Some(vault) {

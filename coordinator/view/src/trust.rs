@@ -3,8 +3,10 @@
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::trust::Trust;
 use tresor_proto::v1;
+use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::values::TrustLevel;
 
+use crate::convert::vault_name;
 use crate::error::RequestError;
 use crate::{fields, resolve};
 
@@ -34,11 +36,11 @@ pub fn message(state: &State, trust: &Trust) -> v1::Trust {
 
 /// Warns if an item's host may not back up into the item's vault.
 pub fn host_warning(state: &State, spec: &v1::ItemSpec) -> Option<String> {
-    let (worker, vault) = (
-        state.worker_named(&spec.host)?,
-        resolve::vault(state, &spec.vault).ok()?,
-    );
-    let (host, name) = (&spec.host, &spec.vault);
+    distrust(state, &spec.host, resolve::vault(state, &spec.vault).ok()?)
+}
+
+pub(crate) fn distrust(state: &State, host: &str, vault: VaultId) -> Option<String> {
+    let (worker, name) = (state.worker_named(host)?, vault_name(state, vault));
     (!state.trust(worker).covers(vault)).then(|| {
         format!("worker {host} is not trusted with vault {name}, so the item's backups wait; see `tresor worker trust`")
     })

@@ -75,7 +75,18 @@ fn a_source_worker_backs_up_deduplicates_and_restores_after_garbage_collection()
     assert_eq!(listed["trust"]["level"], "source", "{listed}");
     cluster.assert_all_jobs_succeed();
 
-    cluster.verb(&["worker", "trust", "g1", "source"]);
+    let other = format!("file://{}", cluster.text("other"));
+    cluster.verb(&["vault", "create", "other", "--store", &other]);
+    cluster.verb(&["worker", "trust", "hv1", "source", "--only-vault", "main"]);
+    let preview = cluster.run(&["item", "move", "web", "--to", "other", "--dry-run"], &[]);
+    assert!(
+        preview.stdout.contains("hv1 is not trusted with vault other"),
+        "{preview}"
+    );
+
+    cluster.verb(&["worker", "trust", "g1", "source", "--only-vault", "main"]);
+    let waiting = cluster.run(&["explain", "job", &cluster.begin_backup("web").to_string()], &[]);
+    assert!(waiting.stdout.contains("no gateway"), "{waiting}");
     let status = cluster.run(&["status"], &[]);
     assert!(
         status.stdout.contains("no gateway of these vaults is online: main"),
