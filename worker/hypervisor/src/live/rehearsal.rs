@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 use tresor_proto::drill::mark_as_drill;
 use tresor_storage::manifest::Manifest;
+use tresor_storage::tasks::finished;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::ids::{MachineId, hex};
 use tresor_worker_disk::sink::{self, SinkSpec};
@@ -103,18 +104,18 @@ impl<'a> Rehearsals<'a> {
         networks: &[Network],
     ) -> Result<(), WorkerError> {
         drop(self.shared.starts.subscribe().wait_for(|starts| *starts == 0).await);
-        let _turn = self.shared.turn.lock().await;
+        let turn = Arc::clone(&self.shared.turn).lock_owned().await;
         let (hypervisor, tpm) = (self.config.hypervisor.as_ref(), self.config.host.tpm(self.machine));
         let name = format!("tresor-rehearsal-{}", hex(&self.machine.0[12..]));
         let folder_in = |root: &PathBuf| root.join(format!(".{name}"));
         let folders = Vec::from_iter(disks.values().map(|(root, _)| folder_in(root)));
         let Some(folder) = folders.first() else { return Ok(()) };
-        let _files = ThrowAway::clear([&folders[..], std::slice::from_ref(&tpm)].concat());
+        let throw_away = ThrowAway::clear([&folders[..], std::slice::from_ref(&tpm)].concat(), turn);
 
         let mut images = BTreeMap::new();
         for (number, (target, (root, size))) in disks.iter().enumerate() {
             let path = folder_in(root).join(format!("{number}.qcow2"));
-            create_image(&path, *size).await?;
+            throw_away.write(create_image(path.clone(), *size)).await?;
             images.insert(target.clone(), (path, "qcow2"));
         }
         let files = state_files(reader, point).await?;
@@ -138,7 +139,7 @@ impl<'a> Rehearsals<'a> {
             define::make_tpm_folder(&tpm, &files)?;
             define::write(&files)
         });
-        written.await.map_err(LiveError::from)?;
+        throw_away.write(written).await.map_err(LiveError::from)?;
 
         let stored = VmSecrets::of(reader, point).await?.unwrap_or_default();
         let secrets = NewSecrets {
@@ -157,8 +158,8 @@ impl<'a> Rehearsals<'a> {
     }
 }
 
-async fn create_image(path: &Path, size: u64) -> Result<(), LiveError> {
-    define::make_folder(tresor_vocabulary::durable::folder_of(path))?;
+async fn create_image(path: PathBuf, size: u64) -> Result<(), LiveError> {
+    define::make_folder(tresor_vocabulary::durable::folder_of(&path))?;
     let spec = SinkSpec {
         durable: false,
         ..SinkSpec::new(path, size)
@@ -167,20 +168,44 @@ async fn create_image(path: &Path, size: u64) -> Result<(), LiveError> {
 }
 
 /// Directories that are removed before a rehearsal, and however it ends.
-struct ThrowAway(Vec<PathBuf>);
+struct ThrowAway {
+    folders: Vec<PathBuf>,
+    /// The next rehearsal uses the same directories, so it waits for their removal.
+    _turn: OwnedMutexGuard<()>,
+}
 
 impl ThrowAway {
-    fn clear(folders: Vec<PathBuf>) -> Self {
-        drop(Self(folders.clone()));
-        Self(folders)
+    fn clear(folders: Vec<PathBuf>, turn: OwnedMutexGuard<()>) -> Arc<Self> {
+        let this = Self { folders, _turn: turn };
+        this.remove();
+        Arc::new(this)
+    }
+
+    /// Runs a write to its end, even if the rehearsal is cancelled. Otherwise it could create a directory again after the removal.
+    async fn write<T: Send + 'static>(self: &Arc<Self>, write: impl Future<Output = T> + Send + 'static) -> T {
+        let (kept, write) = (Arc::clone(self), Box::pin(write));
+        let writing = tokio::spawn(async move {
+            let written = write.await;
+            drop(kept);
+            written
+        });
+        match finished(writing.await) {
+            Some(written) => written,
+            // The runtime is shutting down.
+            None => std::future::pending().await,
+        }
+    }
+
+    fn remove(&self) {
+        for folder in &self.folders {
+            let _ = std::fs::remove_dir_all(folder);
+        }
     }
 }
 
 impl Drop for ThrowAway {
     fn drop(&mut self) {
-        for folder in &self.0 {
-            let _ = std::fs::remove_dir_all(folder);
-        }
+        self.remove();
     }
 }
 
@@ -239,6 +264,23 @@ fn isolate_card(card: &mut Element, networks: &[Network]) -> bool {
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_write_that_outlasts_a_cancelled_rehearsal_leaves_no_file() {
+        let (root, turn) = (tempfile::tempdir().unwrap(), Arc::new(tokio::sync::Mutex::new(())));
+        let folder = root.path().join("copy");
+        let throw_away = ThrowAway::clear(vec![folder.clone()], Arc::clone(&turn).lock_owned().await);
+        let (resume, paused) = tokio::sync::oneshot::channel();
+        let made = folder.clone();
+        let write = async move { paused.await.map(|()| std::fs::create_dir(made).unwrap()) };
+        assert!(futures::FutureExt::now_or_never(throw_away.write(write)).is_none());
+
+        drop(throw_away);
+        assert!(turn.try_lock().is_err(), "the next rehearsal waits");
+        resume.send(()).unwrap();
+        drop(turn.lock().await);
+        assert!(!folder.exists());
+    }
 
     #[test]
     fn the_copy_keeps_what_a_start_can_fail_on_and_has_nothing_of_production() {
