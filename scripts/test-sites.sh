@@ -391,8 +391,11 @@ random() {
         local own='/^ *<\(source \(dev\|protocol\|network\|bridge\)\|mac\|shareable\|readonly\)/p'
         diff <(sed -n "$own" "$vm.home") <(definition a "$vm" | sed '/<metadata>/,/<\/metadata>/d' | sed -n "$own")
     done
-    [ -z "$(find ?/lib -name '*tresor-rehearsal*')" ]
+    # Site b is the standby again, and rehearses each VM that has come home.
+    await 'no rehearsal has left a file' has_no_rehearsal_files
 }
+
+has_no_rehearsal_files() { ! find ?/lib -name '*tresor-rehearsal*' | grep .; }
 
 boot a
 boot b
