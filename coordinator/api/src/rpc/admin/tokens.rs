@@ -8,7 +8,7 @@ use tresor_coordinator_leader::capabilities::Capabilities;
 use tresor_coordinator_security::{Role, TokenHash};
 use tresor_coordinator_state::access::{AccessChange, TokenAccess};
 use tresor_coordinator_state::command::{ApiTokenSpec, Command, CommandKind as Kind, JoinTokenSpec};
-use tresor_coordinator_state::entry::{IdempotencyKey, Time};
+use tresor_coordinator_state::entry::{Actor, IdempotencyKey, Time};
 use tresor_coordinator_state::extensions::Extension;
 use tresor_coordinator_state::tagged::Tagged;
 use tresor_coordinator_state::{State, Subject};
@@ -174,11 +174,27 @@ impl Services {
     pub(crate) async fn revoke_token(&self, caller: &Caller, message: v1::RevokeTokenRequest) -> Answer<v1::Empty> {
         self.change(caller, Kind::RevokeToken, &message.idempotency_key, |state| {
             let token = resolve::token(state, &message.id)?;
+            // The user of a home needs no token.
+            if matches!(caller.actor, Actor::Token(_)) && is_last_admin(state, token) {
+                return Err(Refused::held(
+                    "this is the last admin token, so nobody could manage the cluster afterwards",
+                    "first create another one with `tresor cluster api-token create --name NAME --role admin`",
+                ));
+            }
             Ok(Command::RevokeToken { token })
         })
         .await?;
         Ok(v1::Empty {})
     }
+}
+
+/// Whether neither another token nor single sign-on gives anybody the role admin.
+fn is_last_admin(state: &State, token: TokenId) -> bool {
+    let mut others = state.tokens().iter().filter(|(id, _)| **id != token);
+    let mut groups = state.grants().values();
+    let admins_sign_in =
+        state.sign_in_provider().is_some() && groups.any(|grant| Role::of(&grant.role) == Some(Role::Admin));
+    state.is_admin(token) && !admins_sign_in && !others.any(|(id, _)| state.is_admin(*id))
 }
 
 /// Sorts again for each page, because there are at most ten thousand tokens.

@@ -170,3 +170,42 @@ async fn who_am_i_says_until_when() {
         .unwrap();
     assert_eq!(answer.into_inner().expires, "2026-11-21T12:00:00Z");
 }
+
+#[tokio::test]
+async fn the_last_admin_token_is_revoked_only_after_another_exists() {
+    let cluster = Cluster::start();
+    let admin = |number, name: &str, valid: &str| v1::CreateApiTokenRequest {
+        role: String::from("admin"),
+        ..api(number, name, valid)
+    };
+    let revoke = |number, id: &str| v1::RevokeTokenRequest {
+        idempotency_key: key(number),
+        id: id.to_owned(),
+    };
+    let founding = cluster
+        .node
+        .read(|state| Vec::from_iter(state.tokens().iter().map(|(id, _)| id.to_string())));
+    for (number, id) in (100..).zip(founding) {
+        call!(cluster, revoke_token, revoke(number, &id)).unwrap();
+    }
+    let last = call!(cluster, create_api_token, admin(1, "last", "")).unwrap().id;
+    call!(cluster, create_api_token, admin(2, "expired", "1m")).unwrap();
+    cluster.node.advance(61_000);
+    call!(cluster, create_api_token, api(3, "operator", "")).unwrap();
+    let owner = || Caller {
+        actor: Actor::Token(last.parse().unwrap()),
+        ..alice()
+    };
+
+    let status = refused(
+        cluster.service.revoke_token(by(owner(), revoke(4, &last))).await,
+        "fenced",
+    );
+    assert!(status.message().contains("last admin token"), "{status:?}");
+    call!(cluster, create_api_token, admin(5, "next", "")).unwrap();
+    cluster
+        .service
+        .revoke_token(by(owner(), revoke(6, &last)))
+        .await
+        .unwrap();
+}
