@@ -19,8 +19,22 @@ const IMAGES: &str = "/var/lib/libvirt/images";
 /// libvirt creates this directory only for its first VM with a TPM, and a unit cannot write to one that appears later.
 const TPM_STATES: &str = "/var/lib/libvirt/swtpm";
 /// A service that may write in or above these directories could take over the host.
-const SYSTEM_DIRECTORIES: [&str; 10] = [
-    "/bin", "/boot", "/dev", "/etc", "/lib", "/proc", "/run", "/sbin", "/sys", "/usr",
+const SYSTEM_DIRECTORIES: [&str; 15] = [
+    "/bin",
+    "/boot",
+    "/dev",
+    "/etc",
+    "/lib",
+    "/lib32",
+    "/lib64",
+    "/libx32",
+    "/proc",
+    "/run",
+    "/sbin",
+    "/sys",
+    "/usr",
+    "/var/lock",
+    "/var/run",
 ];
 const CONSOLE_PORT: u16 = 7424;
 
@@ -51,7 +65,11 @@ pub(super) enum ConsoleTls {
 
 impl Choices {
     pub(super) fn parse(text: &str) -> Result<Self, CliError> {
-        toml::from_str(text).map_err(|error| CliError::usage(format!("{FILE}: {}", error.message())))
+        toml::from_str(text).map_err(|error| {
+            let before = error.span().and_then(|span| text.get(..span.start));
+            let line = before.map(|before| format!(", line {}", before.matches('\n').count() + 1));
+            CliError::usage(format!("{FILE}{}: {}", line.unwrap_or_default(), error.message()))
+        })
     }
 
     pub(super) fn text(&self) -> String {
@@ -70,7 +88,12 @@ impl Choices {
             }
             (self.cluster, self.coordinators) = (Some(name.clone()), Some(address.to_owned()));
         }
-        self.coordinators = args.join.clone().or(self.coordinators);
+        let without_spaces = |list: &str| Vec::from_iter(list.split(',').map(str::trim)).join(",");
+        self.coordinators = args.join.as_deref().map(without_spaces).or(self.coordinators);
+        args.store_dirs
+            .iter()
+            .chain(&args.restore_dirs)
+            .try_for_each(|path| check_single(path))?;
         self.ca_fingerprint = args.ca_fingerprint.clone().or(self.ca_fingerprint);
         self.store_dirs.extend(args.store_dirs.iter().cloned());
         self.restore_dirs.extend(args.restore_dirs.iter().cloned());
@@ -236,6 +259,17 @@ pub(super) fn check_word(text: &str) -> Result<(), CliError> {
         true => Err(CliError::usage(format!(
             "{text:?} cannot stand in a unit file: leave out spaces, quotes, \\, % and $"
         ))),
+        false => Ok(()),
+    }
+}
+
+/// A list would otherwise become one directory with a comma in its name.
+fn check_single(path: &Path) -> Result<(), CliError> {
+    match path.to_string_lossy().contains(",/") {
+        true => Err(CliError::usage_hint(
+            format!("{} looks like a list of directories", path.display()),
+            "repeat the option for each directory",
+        )),
         false => Ok(()),
     }
 }

@@ -215,6 +215,9 @@ fn choices_that_cannot_work_are_refused_before_any_step() {
         ("standalone --libvirt-hook", "need the role hypervisor"),
         ("standalone --store-dir backup", "absolute path"),
         ("standalone --store-dir /srv/%n", "cannot stand in a unit file"),
+        ("standalone --restore-dir /a,/b", "list of directories"),
+        ("standalone --restore-dir /var/run/images", "directory of the system"),
+        ("standalone --store-dir /lib64", "directory of the system"),
         ("standalone --restore-dir /", "directory of the system"),
         ("standalone --restore-dir /etc/systemd", "directory of the system"),
     ] {
@@ -222,4 +225,19 @@ fn choices_that_cannot_work_are_refused_before_any_step() {
         assert!(error.contains(problem), "{line}: {error}");
     }
     assert!(FakeHost::default().plan("standalone hypervisor").is_err());
+}
+
+#[test]
+fn addresses_may_have_spaces_after_their_commas() {
+    let Verb::Setup(args) = Cli::parse_from(["tresor", "setup", "worker", "--join", "c1:7420, c2:7420"]).verb else {
+        unreachable!()
+    };
+    let choices = Choices::default().with(&args, "h1:7420").unwrap();
+    assert_eq!(choices.coordinators.as_deref(), Some("c1:7420,c2:7420"));
+}
+
+#[test]
+fn an_error_in_the_recorded_choices_names_its_line() {
+    let error = Choices::parse("roles = []\n\nlibvirt_hook = 3\n").unwrap_err();
+    assert!(error.to_string().contains("setup.toml, line 3:"), "{error}");
 }
