@@ -573,3 +573,19 @@ fn a_backup_leaves_its_numbers_for_prometheus_with_a_node_too() {
     assert_eq!(value("tresor_backup_exit_code "), 1.0, "{text}");
     assert!(value("tresor_backup_requests{operation=\"get\"} ") > 0.0, "{text}");
 }
+
+#[test]
+fn a_schedule_that_nothing_runs_is_named_when_its_item_is_protected() {
+    let site = Site::new();
+    let image = site.file("web.img", disk(1));
+    site.json(&["policy", "create", "nightly", "--schedule", "daily 02:00", "--yes"]);
+    let protect = ["item", "protect", "web", &image, "--policy", "nightly"];
+    site.says(&protect, 0, &["nothing runs this schedule"]);
+    site.json(&["backup", "--item", "web"]);
+    site.says(&["status", "--check"], 0, &[]);
+
+    let _node = Node::start(&site);
+    let other = site.file("db.img", disk(2));
+    let ran = site.says(&["item", "protect", "db", &other, "--policy", "nightly"], 0, &[]);
+    assert!(!ran.stderr.contains("nothing runs"), "{ran}");
+}

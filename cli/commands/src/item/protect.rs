@@ -75,6 +75,11 @@ pub(super) async fn run(app: &App, args: ItemProtectArgs) -> Result<Answer, CliE
         app.screen.say(&format!("warning: {}", human::plain(warning)));
     }
     let item = ItemOutput::from(item);
+    if item.due().is_some() && app.is_node_brief() {
+        app.screen.say(
+            "warning: nothing runs this schedule; keep `tresor node start` running, or start the backups from cron",
+        );
+    }
     Ok(app.screen.answer(&item, || text(&item)))
 }
 
