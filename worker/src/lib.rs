@@ -48,6 +48,8 @@ pub mod point_diff;
 #[doc(hidden)]
 mod released;
 
+#[doc(hidden)]
+pub use tresor_worker_disk::nfs;
 pub use tresor_worker_disk::sink;
 pub use tresor_worker_disk::source;
 pub use tresor_worker_disk::unfinished;

@@ -18,6 +18,8 @@
 mod device;
 mod huge_pages;
 #[doc(hidden)]
+pub mod nfs;
+#[doc(hidden)]
 pub mod partial_files;
 #[doc(hidden)]
 pub mod qcow2;

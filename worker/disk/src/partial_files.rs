@@ -2,12 +2,12 @@
 //!
 //! Each has a note in the worker's directory, with the paths of the file and of its target. No restore relies on a note.
 
-use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use tresor_vocabulary::ids::hex;
 
+use crate::nfs;
 use crate::sink::has_writer;
 use crate::unfinished::UnfinishedDisks;
 
@@ -63,7 +63,7 @@ impl UnfinishedDisks {
 
 fn idle_file(note: &Path) -> Option<IdlePartialFile> {
     let (path, target): (PathBuf, PathBuf) = serde_json::from_slice(&std::fs::read(note).ok()?).ok()?;
-    let file = match File::open(&path) {
+    let file = match nfs::open(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             let _ = std::fs::remove_file(note);
             return None;

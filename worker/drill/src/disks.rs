@@ -68,7 +68,7 @@ pub(crate) async fn bootable(disks: &[Disk], wanted: &[Firmware]) -> Result<Opti
 }
 
 /// Serves the disks, each under its target, to processes of these users.
-pub(crate) async fn serve(listener: UnixListener, disks: Vec<(String, Disk)>, users: Vec<u32>) {
+pub(crate) async fn serve(listener: UnixListener, disks: Vec<(String, impl Exported)>, users: Vec<u32>) {
     let exports = disks
         .into_iter()
         .map(|(target, disk)| Export::new(target, Arc::new(disk)));

@@ -16,6 +16,7 @@ mod disks;
 pub mod host;
 pub mod lab;
 mod machine;
+pub mod probe;
 mod run;
 mod workspace;
 

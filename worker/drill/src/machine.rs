@@ -31,10 +31,11 @@ use crate::host::{DEFINITION, VmHandle};
 use crate::lab::member::{CardPort, Member};
 use crate::workspace::Workspace;
 use crate::{DrillConfig, DrillError};
+use tresor_worker_hypervisor::selinux;
 
 /// The memory of a VM for plain disks.
 const DEFAULT_MEMORY: u64 = 2 << 30;
-const SOCKET: &str = "nbd";
+pub(crate) const SOCKET: &str = "nbd";
 
 pub(crate) struct VmPlan {
     /// The point's own definition, or the default one.
@@ -168,11 +169,7 @@ impl VmPlan {
         name: &str,
         lab: &mut Member,
     ) -> Result<RunningVm, DrillError> {
-        let qemu = config.libvirt.metadata().ok().map(|found| found.uid());
-        let users: Vec<u32> = [0, rustix::process::geteuid().as_raw()]
-            .into_iter()
-            .chain(qemu)
-            .collect();
+        let users = trusted_users(config);
         let mut cards = Vec::new();
         for _ in definition::cards(&self.domain) {
             cards.push(
@@ -262,7 +259,16 @@ async fn with_secrets(reader: &VaultReader, point: &Manifest) -> Result<(Element
     ))
 }
 
-fn overlay_name(number: usize) -> String {
+/// The users that may connect to an export or a card's port: root, this process and QEMU.
+pub(crate) fn trusted_users(config: &DrillConfig) -> Vec<u32> {
+    let qemu = config.libvirt.metadata().ok().map(|found| found.uid());
+    [0, rustix::process::geteuid().as_raw()]
+        .into_iter()
+        .chain(qemu)
+        .collect()
+}
+
+pub(crate) fn overlay_name(number: usize) -> String {
     format!("{number}.qcow2")
 }
 
@@ -271,7 +277,11 @@ pub(crate) fn create_private(path: &Path) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 
-fn write(folder: &Path, files: &[(&str, Vec<u8>)], disks: &[(String, u64, Option<Luks>)]) -> io::Result<UnixListener> {
+pub(crate) fn write(
+    folder: &Path,
+    files: &[(&str, Vec<u8>)],
+    disks: &[(String, u64, Option<Luks>)],
+) -> io::Result<UnixListener> {
     for (name, bytes) in files {
         create_private(&folder.join(name))?.write_all(bytes)?;
     }
@@ -286,7 +296,7 @@ fn write(folder: &Path, files: &[(&str, Vec<u8>)], disks: &[(String, u64, Option
             luks.as_ref(),
         )?;
     }
-    let listener = UnixListener::bind(&socket)?;
+    let listener = selinux::bind_for_qemu(&socket)?;
     // The export checks the user of each client.
     std::fs::set_permissions(&socket, Permissions::from_mode(0o666))?;
     Ok(listener)

@@ -14,6 +14,7 @@ use tresor_worker_hypervisor::live::define::make_folder;
 use tresor_worker_hypervisor::live::hypervisor::VmRunState;
 
 use crate::{DrillConfig, DrillError};
+use tresor_worker_pipeline::path_guard;
 
 pub(crate) struct Workspace {
     pub(crate) machine: MachineId,
@@ -32,6 +33,7 @@ impl Workspace {
     pub(crate) async fn create(config: &DrillConfig) -> Result<Self, DrillError> {
         let (parent, machine) = (config.folder.clone(), mark_as_drill(MachineId::random()));
         let made = blocking(move || {
+            path_guard::check_mounted(&parent)?;
             make_folder(&parent).map_err(io::Error::other)?;
             let _parent = lock_parent(&parent)?;
             make_folder(&parent.join(machine.to_string())).map_err(io::Error::other)?;

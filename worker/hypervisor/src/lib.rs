@@ -17,3 +17,5 @@ pub mod live;
 pub mod processes;
 #[doc(hidden)]
 mod released;
+#[doc(hidden)]
+pub mod selinux;

@@ -7,6 +7,7 @@ use std::path::Path;
 use tresor_vocabulary::durable;
 
 use crate::control::ControlError;
+use tresor_worker_disk::nfs;
 
 const LENGTH_MAX: usize = 64 << 10;
 
@@ -39,7 +40,7 @@ pub fn make_folder(path: &Path) -> Result<(), ControlError> {
 
 /// Durably replaces a file. The caller must hold a lock that excludes other writers of this path.
 pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), ControlError> {
-    durable::replace(path, bytes).map_err(|e| trouble("could not write", path, e))
+    nfs::as_owner(path, || durable::replace(path, bytes)).map_err(|e| trouble("could not write", path, e))
 }
 
 /// Reads a small file, or returns `None` if it is missing.
@@ -59,7 +60,7 @@ pub fn read(path: &Path) -> Result<Option<String>, ControlError> {
 
 /// Durably removes a file. A missing file is no error.
 pub fn remove(path: &Path) -> Result<(), ControlError> {
-    durable::remove(path).map_err(|e| trouble("could not remove", path, e))
+    nfs::as_owner(path, || durable::remove(path)).map_err(|e| trouble("could not remove", path, e))
 }
 
 #[cfg(test)]

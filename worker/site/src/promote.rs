@@ -26,6 +26,7 @@ use tresor_worker_pipeline::path_guard::{self, Write};
 use crate::mapping::Layout;
 use crate::notes::{self, Image, Locked, Replica, Start};
 use crate::{Result, SiteHost, Vm, at, fail, replica};
+use tresor_worker_disk::nfs;
 
 pub struct Promotion<'a> {
     host: SiteHost<'a>,
@@ -293,9 +294,8 @@ impl<'a> Promotion<'a> {
             let secret = Some(self.host.config.host.secrets.image_file(&image)).filter(|file| file.exists());
             qemu::flatten(&image, &copy, live::secrets::load(secret.as_deref())?.as_ref()).await?;
             replica::sync(copy.clone()).await?;
-            std::fs::rename(&copy, &image)
-                .and_then(|()| durable::sync_folder_of(&image))
-                .map_err(at(&image))?;
+            let rename = || std::fs::rename(&copy, &image).and_then(|()| durable::sync_folder_of(&image));
+            nfs::as_owner(&image, rename).map_err(at(&image))?;
             has_changed = true;
         }
         Ok(has_changed)

@@ -36,6 +36,7 @@ use tresor_worker_pipeline::{files, restore};
 use crate::mapping::Target;
 use crate::notes::{Image, Locked, Replica, stamp};
 use crate::{Result, SiteError, SiteHost, Vm, at, fail, mapping};
+use tresor_worker_disk::nfs;
 
 fn tree(reader: &Arc<VaultReader>, root: Root) -> Tree {
     Tree::new(root, reader.vault().ids.clone(), Arc::clone(reader) as _)
@@ -78,10 +79,12 @@ fn unless_gone<T>(result: Result<T>) -> Result<Option<T>> {
 
 pub(crate) async fn sync(path: PathBuf) -> Result<()> {
     blocking(move || {
-        File::open(&path)
-            .and_then(|file| file.sync_all())
-            .and_then(|()| durable::sync_folder_of(&path))
-            .map_err(at(&path))
+        let sync = || {
+            File::open(&path)?
+                .sync_all()
+                .and_then(|()| durable::sync_folder_of(&path))
+        };
+        nfs::as_owner(&path, sync).map_err(at(&path))
     })
     .await
 }
@@ -89,12 +92,8 @@ pub(crate) async fn sync(path: PathBuf) -> Result<()> {
 async fn open_layer(image: &Image, volume: Option<&Volume>) -> Result<QemuExport> {
     let layer = image.layer();
     files::remove(&layer)?;
-    File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&layer)
-        .map_err(at(&layer))?;
+    let create = || File::options().write(true).create_new(true).mode(0o600).open(&layer);
+    nfs::as_owner(&layer, create).map_err(at(&layer))?;
     if let Some(rbd) = volume.and_then(|volume| volume.rbd.as_ref()) {
         return Ok(rbd.create_layer(&layer, image.size).await?);
     }
@@ -518,7 +517,7 @@ impl SiteHost<'_> {
                     .path
                     .parent()
                     .filter(|folder| mapping::is_ours(folder))
-                    .map(std::fs::remove_dir);
+                    .map(|folder| nfs::as_owner(durable::folder_of(folder), || std::fs::remove_dir(folder)));
             } else if !(delete_images && self.delete_volume(vm, &image).await?) {
                 tracing::info!(image = %image.path.display(), "the image of a former replica stays");
             }

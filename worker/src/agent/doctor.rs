@@ -147,8 +147,7 @@ impl WorkerChecks {
         });
         let silent: Vec<String> = join_all(probes).await.into_iter().flatten().collect();
         let message = format!("it does not reach {}", silent.join(", "));
-        let cure =
-            "open that port between the workers, or give the other worker a --serve-address that this host reaches";
+        let cure = "restart the other worker if its address has changed; else open that port, or give it a --serve-address that this host reaches";
         Some(match silent.len() {
             0 => Check::Peers.ok(format!("it reaches {}", human::many(peers.len(), "other worker"))),
             // If some peers answer, the fault is probably not on this host.

@@ -8,15 +8,16 @@ use futures::future::{BoxFuture, join_all};
 use rustix::thread::CapabilitySet;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::{human, shell};
+use tresor_worker_disk::nfs;
 use tresor_worker_disk::qemu::tool;
-use tresor_worker_drill::{DrillConfig, lab};
+use tresor_worker_drill::{DrillConfig, lab, probe};
 use tresor_worker_host::blocking::alone;
 use tresor_worker_hypervisor::live::hypervisor::Hypervisor;
 use tresor_worker_hypervisor::live::{LiveConfig, LiveError, scratch_space};
 use tresor_worker_mount::guest_files;
-use tresor_worker_pipeline::files;
+use tresor_worker_pipeline::{files, path_guard};
 
-use super::{Check, Expectations, Finding};
+use super::{Check, Expectations, Finding, images};
 use crate::agent::{AgentConfig, write_block};
 
 const SET_UP_HYPERVISOR: &str = "run `tresor setup hypervisor`";
@@ -40,6 +41,7 @@ pub(crate) async fn of_worker(config: &AgentConfig, expected: &Expectations) -> 
         Check::Disk.in_time(Box::pin(own_disk(&config.folder))),
         Check::Tools.in_time(Box::pin(async { vec![image_tools(expected)] })),
         Check::Libvirt.in_time(Box::pin(libvirt(host, expected))),
+        Check::Images.in_time(Box::pin(images::read_some(host))),
         Check::Scratch.in_time(Box::pin(live_backups(host))),
         Check::Restores.in_time(Box::pin(restore_directories(expected))),
         Check::Scratch.in_time(Box::pin(all_writable(
@@ -49,6 +51,7 @@ pub(crate) async fn of_worker(config: &AgentConfig, expected: &Expectations) -> 
         ))),
         Check::Libvirt.in_time(Box::pin(closed_to_qemu(host, expected))),
         Check::Drills.in_time(Box::pin(drills(config.drills.as_ref(), expected))),
+        Check::Drills.in_time(Box::pin(paused_vm(config.drills.as_ref(), expected))),
         Check::Files.in_time(Box::pin(file_level_restore())),
     ];
     join_all(checks).await.concat()
@@ -57,13 +60,27 @@ pub(crate) async fn of_worker(config: &AgentConfig, expected: &Expectations) -> 
 /// Writes a block, as the worker's disk condition does. `option` is that of `tresor setup` which grants such a directory.
 pub(crate) async fn writable(check: Check, directory: &Path, option: Option<&str>) -> Finding {
     let (probed, name) = (directory.to_owned(), directory.display().to_string());
-    let Err(error) = alone(move || write_block(&probed)).await.flatten() else {
-        return check.ok(format!("it can write in {name}"));
+    let probe = move || match path_guard::check_mounted(&probed) {
+        Err(unmounted) => Err(unmounted),
+        Ok(()) if check == Check::Restores => Ok((images::write_like_a_restore(&probed), nfs::is_on_nfs(&probed))),
+        Ok(()) => Ok((write_block(&probed), false)),
+    };
+    let (error, is_on_nfs) = match alone(probe).await {
+        Ok(Ok((Ok(()), _))) => return check.ok(format!("it can write in {name}")),
+        Ok(Ok((Err(error), is_on_nfs))) => (error, is_on_nfs),
+        Ok(Err(unmounted)) => {
+            return check.failed(
+                format!("it cannot write in {name}: {unmounted}"),
+                "mount it; the service resumes by itself",
+            );
+        }
+        Err(error) => (error, false),
     };
     let word = shell::word(&name);
     let cure = match (error.kind(), option) {
         (io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded, _) => String::from("free space there"),
         (io::ErrorKind::NotFound, _) => String::from("mount or create the directory, and restart the service"),
+        (io::ErrorKind::PermissionDenied, _) if is_on_nfs => images::nfs_cure().to_owned(),
         (io::ErrorKind::PermissionDenied, _) if check != Check::Restores => {
             String::from("let the service's user write there; on shared storage it needs the same uid on every host")
         }
@@ -225,13 +242,27 @@ async fn drills(config: Option<&DrillConfig>, expected: &Expectations) -> Vec<Fi
     let Some(config) = config.filter(|config| config.memory > 0) else {
         return Vec::new();
     };
-    let cure = "install dnsmasq and iproute2, and allow user namespaces (docs/guides/drills.md); or set machines.drill_memory = \"0%\"";
+    let cure = "install dnsmasq and iproute2, and allow user namespaces, on Ubuntu with `apparmor_parser --replace /etc/apparmor.d/tresor-lab` (docs/guides/drills.md); or set machines.drill_memory = \"0%\"";
     let lab = match lab::probe(config).await {
         Ok(()) => Check::Drills.ok("an isolated network starts"),
         Err(why) if expected.libvirt => Check::Drills.failed(why, cure),
         Err(why) => Check::Drills.warning(why, cure),
     };
     vec![lab, writable(Check::Drills, &config.folder, None).await]
+}
+
+/// Instant recoveries and failovers need the same, but this probe uses the directory of drills.
+async fn paused_vm(config: Option<&DrillConfig>, expected: &Expectations) -> Vec<Finding> {
+    let Some(config) = config.filter(|config| expected.libvirt && config.memory > 0) else {
+        return Vec::new();
+    };
+    vec![match probe::start_paused_vm(config).await {
+        Ok(domain_type) => Check::Drills.ok(format!("a paused VM of type {domain_type} starts from an export")),
+        Err(error) => Check::Drills.failed(
+            format!("no VM starts from an export: {error}"),
+            "check that libvirt starts other VMs, and look for denials of AppArmor or SELinux with `journalctl --grep denied`",
+        ),
+    }]
 }
 
 async fn file_level_restore() -> Vec<Finding> {

@@ -3,6 +3,7 @@
 //! Each service runs its own checks. Only that process has the unit's mounts, groups, capabilities and settings.
 
 pub mod host;
+mod images;
 
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -45,6 +46,7 @@ pub enum Check {
     Restores,
     Drills,
     Files,
+    Images,
 }
 
 /// The result of a check, from best to worst.

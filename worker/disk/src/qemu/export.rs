@@ -1,6 +1,7 @@
 //! Serves an image through our own `qemu-nbd`, and connects our client to it.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::net::UnixStream;
@@ -9,6 +10,7 @@ use tresor_worker_nbd::{CONNECTIONS, NbdClient, NbdError, NbdOptions, NbdStream}
 
 use super::server::Server;
 use super::{Node, QemuError};
+use crate::nfs::Owner;
 
 const PROGRAM: &str = "qemu-nbd";
 
@@ -61,12 +63,13 @@ impl QemuExport {
 
     async fn start(node: &Node, access: Access, bitmap: Option<(&str, String)>) -> Result<Self, QemuError> {
         let name = node.pseudo_name(access.is_read_only()).ok_or(QemuError::Name)?;
-        Self::start_named(name, node.secrets(), access, bitmap).await
+        Self::start_named(name, Some(node.path.clone()), node.secrets(), access, bitmap).await
     }
 
-    /// Serves the image that QEMU calls `name`.
+    /// Serves the image that QEMU calls `name`. `file` is its path, if it has one.
     pub(super) async fn start_named(
         name: String,
+        file: Option<PathBuf>,
         secrets: BTreeSet<String>,
         access: Access,
         bitmap: Option<(&str, String)>,
@@ -86,7 +89,8 @@ impl QemuExport {
         arguments.extend(secrets);
         arguments.extend(["--".to_owned(), name]);
 
-        let (server, streams) = blocking(move || Server::start(arguments, CONNECTIONS)).await?;
+        let (server, streams) =
+            blocking(move || Server::start(file.as_deref().and_then(Owner::for_path), arguments, CONNECTIONS)).await?;
         let streams = streams
             .into_iter()
             .map(|s| UnixStream::from_std(s).map(NbdStream::from));

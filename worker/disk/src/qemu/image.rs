@@ -34,6 +34,7 @@ pub async fn create(path: &Path, format: DiskFormat, size: u64, secret: Option<&
         format.qemu_name()
     };
     write_new(
+        path.as_ref(),
         &["create", "-q", "-f", driver, "-o", options],
         &[path, &size.to_string()],
         secret,
@@ -44,6 +45,7 @@ pub async fn create(path: &Path, format: DiskFormat, size: u64, secret: Option<&
 
 /// Runs a command that creates an image, which `secret` encrypts.
 async fn write_new(
+    image: &Path,
     words: &[&str],
     operands: &[&str],
     secret: Option<&Secret>,
@@ -60,12 +62,12 @@ async fn write_new(
     let words = [words, &options, &["--"], operands].concat();
     // QEMU times its key derivation, and fails at once if the first sample is shorter than a clock tick.
     for _ in 0..20 {
-        match tool::run(PROGRAM, &words, timeout).await {
+        match tool::run_on(image, PROGRAM, &words, timeout).await {
             Err(QemuError::Failed { message, .. }) if message.contains("accurate CPU usage") => {}
             result => return result.map(drop),
         }
     }
-    tool::run(PROGRAM, &words, timeout).await.map(drop)
+    tool::run_on(image, PROGRAM, &words, timeout).await.map(drop)
 }
 
 /// A LUKS header with a new master key. Creating it takes about two seconds.
@@ -93,7 +95,8 @@ pub async fn unlocks(image: &Path, format: DiskFormat, secret: &Secret) -> Resul
         "not in LUKS format",
         "No encryption in image header",
     ];
-    match tool::run(
+    match tool::run_on(
+        &image,
         PROGRAM,
         ["map", "--output=json", "--max-length=512", &secret.argument(), &name],
         CREATE_TIMEOUT,
@@ -115,16 +118,23 @@ fn own_image(image: &Path, secret: Option<&Secret>) -> Result<Value, QemuError> 
     Ok(node)
 }
 
-async fn change(words: &[&str], image: Value, secret: Option<&Secret>, timeout: Duration) -> Result<(), QemuError> {
+async fn change(
+    path: &Path,
+    words: &[&str],
+    image: Value,
+    secret: Option<&Secret>,
+    timeout: Duration,
+) -> Result<(), QemuError> {
     let mut words: Vec<String> = words.iter().map(ToString::to_string).collect();
     words.extend(secret.map(Secret::argument));
     words.push(format!("json:{image}"));
-    tool::run(PROGRAM, words, timeout).await.map(drop)
+    tool::run_on(path, PROGRAM, words, timeout).await.map(drop)
 }
 
 /// Sets the backing file of an unused qcow2 image to the raw disk that QEMU calls `below`.
 pub async fn stand_on(image: &Path, below: &str, secret: Option<&Secret>) -> Result<(), QemuError> {
     change(
+        image,
         &["rebase", "-u", "-F", "raw", "-b", below],
         own_image(image, secret)?,
         secret,
@@ -158,7 +168,7 @@ pub async fn contents(image: &Path) -> Result<Qcow2Metadata, QemuError> {
         ..Node::file(image, DiskFormat::Qcow2)
     };
     let name = node.pseudo_name(true).ok_or(QemuError::Name)?;
-    let said = tool::run(PROGRAM, ["info", "--output=json", &name], LOOK_TIMEOUT).await?;
+    let said = tool::run_on(image, PROGRAM, ["info", "--output=json", &name], LOOK_TIMEOUT).await?;
     let said: Value = serde_json::from_slice(&said).map_err(|error| QemuError::Failed {
         program: PROGRAM,
         message: error.to_string(),
@@ -187,7 +197,9 @@ pub async fn contents(image: &Path) -> Result<Qcow2Metadata, QemuError> {
 pub async fn remove_bitmap(image: &Path, bitmap: &str) -> Result<(), QemuError> {
     let image = image.to_str().filter(|_| image.is_absolute()).ok_or(QemuError::Name)?;
     let words = ["bitmap", "--remove", "-f", "qcow2", "--", image, bitmap];
-    tool::run(PROGRAM, words, CREATE_TIMEOUT).await.map(drop)
+    tool::run_on(image.as_ref(), PROGRAM, words, CREATE_TIMEOUT)
+        .await
+        .map(drop)
 }
 
 /// Creates an empty qcow2 layer above an image, with the same secret. Both paths are absolute.
@@ -205,6 +217,7 @@ pub async fn create_layer(layer: &Path, base: &Node, size: u64) -> Result<(), Qe
         below,
     ];
     write_new(
+        layer.as_ref(),
         &words,
         &[layer, &size.to_string()],
         base.secret.as_ref(),
@@ -220,6 +233,7 @@ pub async fn merge_layer(layer: &Path, secret: Option<&Secret>) -> Result<(), Qe
         node["backing"] = json!({ "encrypt": node["encrypt"] });
     }
     change(
+        layer,
         &["commit", "-q", "-d", "-t", "writeback"],
         node,
         secret,
@@ -233,6 +247,7 @@ pub async fn flatten(image: &Path, copy: &Path, secret: Option<&Secret>) -> Resu
     let image = format!("json:{}", own_image(image, secret)?);
     let operands = [&image, copy.to_str().ok_or(QemuError::Name)?];
     write_new(
+        copy,
         &["convert", "-q", "-O", "qcow2"],
         &operands,
         secret,

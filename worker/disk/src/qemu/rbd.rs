@@ -135,7 +135,7 @@ impl RbdImage {
     async fn open(&self, access: Access) -> Result<OpenImage, QemuError> {
         let name = format!("json:{}", self.node());
         Ok(OpenImage {
-            export: Arc::new(QemuExport::start_named(name, BTreeSet::new(), access, None).await?),
+            export: Arc::new(QemuExport::start_named(name, None, BTreeSet::new(), access, None).await?),
             is_alone: OnceCell::new(),
             description: SourceDescription {
                 kind: SourceKind::Nbd,
@@ -207,7 +207,14 @@ impl RbdImage {
     /// Creates an empty qcow2 layer above this image, and opens it. Its header names no backing file, because that would need the key.
     pub async fn create_layer(&self, layer: &Path, size: u64) -> Result<QemuExport, QemuError> {
         super::create(layer, DiskFormat::Qcow2, size, None).await?;
-        QemuExport::start_named(self.below(layer)?, BTreeSet::new(), Access::Fill, None).await
+        QemuExport::start_named(
+            self.below(layer)?,
+            Some(layer.to_owned()),
+            BTreeSet::new(),
+            Access::Fill,
+            None,
+        )
+        .await
     }
 
     /// Writes such a layer into this image, and flushes it. The layer stays as it is.

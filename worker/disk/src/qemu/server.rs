@@ -26,6 +26,7 @@ use tresor_vocabulary::ids::{hex, random_bytes};
 
 use super::tool::{self, SAID_MAX, ToolDiagnostic};
 use super::{Cause, QemuError};
+use crate::nfs::Owner;
 
 const PROGRAM: &str = "qemu-nbd";
 
@@ -101,7 +102,11 @@ impl Drop for Server {
 impl Server {
     /// Starts `qemu-nbd` with `arguments`, and opens `connections` to it. Blocks for some milliseconds.
     /// Bad arguments or a bad image show only when the connections close: see [`ended`](Self::ended).
-    pub(super) fn start(arguments: Vec<String>, connections: usize) -> Result<(Self, Vec<UnixStream>), QemuError> {
+    pub(super) fn start(
+        owner: Option<Owner>,
+        arguments: Vec<String>,
+        connections: usize,
+    ) -> Result<(Self, Vec<UnixStream>), QemuError> {
         let failed = |source| QemuError::Start {
             program: PROGRAM,
             source,
@@ -122,6 +127,9 @@ impl Server {
             .arg(file)
             .args(arguments);
         command.stdin(OwnedFd::from(listener)).envs(REUSE_BUFFERS);
+        if let Some(owner) = owner {
+            owner.assign(&mut command);
+        }
         Ok((Self::bound(PROGRAM, command)?, streams))
     }
 

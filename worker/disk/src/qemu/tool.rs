@@ -3,14 +3,16 @@
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
+use tresor_worker_host::blocking::blocking;
 
 use super::{Cause, QemuError};
+use crate::nfs::Owner;
 
 /// The most bytes kept of a program's error output.
 pub(super) const SAID_MAX: usize = 16 << 10;
@@ -58,9 +60,24 @@ pub async fn output<I>(program: &'static str, arguments: I, timeout: Duration) -
 where
     I: IntoIterator<Item: AsRef<OsStr>>,
 {
+    output_as(None, program, arguments, timeout).await
+}
+
+async fn output_as<I>(
+    owner: Option<Owner>,
+    program: &'static str,
+    arguments: I,
+    timeout: Duration,
+) -> Result<Output, QemuError>
+where
+    I: IntoIterator<Item: AsRef<OsStr>>,
+{
     let file = find(program).ok_or(QemuError::NotInstalled { program })?;
     let mut command = Command::new(file);
     command.args(arguments);
+    if let Some(owner) = owner {
+        owner.assign(command.as_std_mut());
+    }
     match finish(command, timeout).await {
         Ok(Some(output)) => Ok(output),
         Ok(None) => Err(QemuError::TimedOut {
@@ -112,7 +129,25 @@ pub(super) async fn run<I>(program: &'static str, arguments: I, timeout: Duratio
 where
     I: IntoIterator<Item: AsRef<OsStr>>,
 {
-    let output = output(program, arguments, timeout).await?;
+    succeeded(program, output(program, arguments, timeout).await?)
+}
+
+/// As [`run`], for a program that opens this image.
+pub(super) async fn run_on<I>(
+    image: &Path,
+    program: &'static str,
+    arguments: I,
+    timeout: Duration,
+) -> Result<Vec<u8>, QemuError>
+where
+    I: IntoIterator<Item: AsRef<OsStr>>,
+{
+    let image = image.to_owned();
+    let owner = blocking(move || Owner::for_path(&image)).await;
+    succeeded(program, output_as(owner, program, arguments, timeout).await?)
+}
+
+fn succeeded(program: &'static str, output: Output) -> Result<Vec<u8>, QemuError> {
     if output.is_success {
         return Ok(output.said);
     }
@@ -167,7 +202,7 @@ impl ToolDiagnostic {
 /// Installs a shell script. A child process writes it, because a file that any of our threads has open for writing cannot be executed.
 #[cfg(any(test, feature = "testing"))]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-pub fn install(path: &std::path::Path, script: &str) {
+pub fn install(path: &Path, script: &str) {
     use std::io::Write as _;
     let mut install = std::process::Command::new("install")
         .args(["-m", "755", "/dev/stdin"])

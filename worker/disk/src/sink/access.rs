@@ -6,6 +6,7 @@ use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags, accessat, open};
 use rustix::io::Errno;
 
 use super::SinkError;
+use crate::nfs;
 
 /// Fails if this process may not write `path`. If that does not exist yet, the nearest directory above it counts.
 ///
@@ -20,7 +21,9 @@ pub fn check_writable(path: &Path) -> Result<(), SinkError> {
         OFlags::NONBLOCK
     };
     let confirm = |_| open(existing, OFlags::WRONLY | OFlags::CLOEXEC | unnamed, Mode::RUSR).map(drop);
-    match accessat(CWD, existing, Access::WRITE_OK, AtFlags::EACCESS).or_else(confirm) {
+    match nfs::as_owner(existing, || {
+        accessat(CWD, existing, Access::WRITE_OK, AtFlags::EACCESS).or_else(confirm)
+    }) {
         Err(error @ (Errno::ACCESS | Errno::PERM | Errno::ROFS)) => {
             Err(SinkError::from_io("write to", &path, error.into()))
         }

@@ -8,6 +8,7 @@ use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
 
 use super::new_file::NewFile;
 use super::{SinkError, SinkSpec};
+use crate::nfs;
 use crate::source::in_use;
 use crate::space::Space;
 
@@ -32,7 +33,7 @@ pub(super) fn of(spec: &SinkSpec) -> Result<Option<NewFile>, SinkError> {
         Err(error) => return Err(error),
     };
     let failed = |source| SinkError::from_io("open", path, source);
-    let old = File::options().read(true).write(true).open(path).map_err(failed)?;
+    let old = nfs::as_owner(path, || File::options().read(true).write(true).open(path)).map_err(failed)?;
     if let Some(why) = in_use::mark(&old, spec.format()).map_err(failed)? {
         return Err(SinkError::InUse {
             path: path.to_owned(),

@@ -106,9 +106,9 @@ impl SinkError {
             Self::Exists(_) => Some("use --overwrite to replace it, or --in-place to write only the differences"),
             Self::Missing { .. } => Some("leave out --in-place to make a new file"),
             Self::NoFolder(_) => Some("make the directory, or name another target"),
-            Self::Denied { .. } => {
-                Some("run the command as a user who may write there; a service needs `tresor setup --restore-dir DIR`")
-            }
+            Self::Denied { .. } => Some(
+                "run the command as a user who may write there; a service needs `tresor setup --restore-dir DIR`, and for NFS also --nfs",
+            ),
             Self::ReadOnly { .. } => Some(
                 "a service may write only to its home; allow the directory with `tresor setup --restore-dir DIR`, or in the drop-in restore-here.conf (in Kubernetes: workers.restorePaths)",
             ),

@@ -20,6 +20,7 @@ use super::temporary::Tag;
 use super::warnings::Warnings;
 use super::writeback::Writeback;
 use super::{DiskAccess, DiskSink, Extent, SinkError, SinkSpec, check_range, clone, dependent_images, look_for_users};
+use crate::nfs;
 use crate::qemu::{self, Access, Node, QemuError, QemuExport, VhdSize};
 use crate::source::{Chain, DiskAttributes, DiskFormat, SourceError, VhdxPatch, examine_encrypted, in_use};
 
@@ -254,7 +255,7 @@ fn look_in_place(spec: &SinkSpec, access: &DiskAccess) -> Result<(Chain, File, W
         let path = path.clone();
         return Err(SinkError::NotWritable { path, why });
     }
-    let file = File::options().read(true).write(true).open(path).map_err(failed)?;
+    let file = nfs::as_owner(path, || File::options().read(true).write(true).open(path)).map_err(failed)?;
     if let Some(why) = in_use::user(&file, spec.format()).map_err(failed)? {
         return Err(SinkError::InUse {
             path: path.clone(),

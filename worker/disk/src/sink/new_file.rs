@@ -13,6 +13,7 @@ use rustix::io::Errno;
 use super::temporary::{self, MODE, Tag, is_at};
 use super::warnings::Warnings;
 use super::{SinkError, SinkSpec, dependent_images, owner};
+use crate::nfs;
 use crate::source::{DiskFormat, FormatHint, in_use};
 
 /// A file under construction. By default it is removed if dropped before it is published.
@@ -33,7 +34,7 @@ pub(super) struct NewFile {
 impl Drop for NewFile {
     fn drop(&mut self) {
         if !self.stays {
-            let _ = std::fs::remove_file(&self.temporary);
+            let _ = nfs::remove_file(&self.temporary);
         }
     }
 }
@@ -45,6 +46,10 @@ impl NewFile {
 
     /// Creates an empty file, and removes the target's leftover files.
     pub(super) fn create_tagged(spec: &SinkSpec, tag: Tag) -> Result<Self, SinkError> {
+        nfs::as_owner(&spec.path, || Self::create_as_owner(spec, tag))
+    }
+
+    fn create_as_owner(spec: &SinkSpec, tag: Tag) -> Result<Self, SinkError> {
         let target = check_target(spec)?;
         temporary::remove_abandoned(&target);
         loop {
@@ -73,6 +78,10 @@ impl NewFile {
 
     /// Takes over a leftover file with this tag, and removes the target's other ones. `None` if no such file is usable.
     pub(super) fn adopt(spec: &SinkSpec, tag: Tag) -> Result<Option<Self>, SinkError> {
+        nfs::as_owner(&spec.path, || Self::adopt_as_owner(spec, tag))
+    }
+
+    fn adopt_as_owner(spec: &SinkSpec, tag: Tag) -> Result<Option<Self>, SinkError> {
         let target = check_target(spec)?;
         let Some((file, path)) = temporary::adopt(spec, &target, tag) else {
             return Ok(None);
@@ -101,7 +110,11 @@ impl NewFile {
 
     /// Renames the file into place, after syncing its data if `durable` is set. The sync may take long, and a file that is
     /// abandoned meanwhile is not renamed. The file gets the owner, permissions and labels of the one that it replaces.
-    pub(super) fn publish(mut self, durable: bool, is_given_up: &AtomicBool) -> Result<(), SinkError> {
+    pub(super) fn publish(self, durable: bool, is_given_up: &AtomicBool) -> Result<(), SinkError> {
+        nfs::as_owner(&self.path.clone(), || self.publish_as_owner(durable, is_given_up))
+    }
+
+    fn publish_as_owner(mut self, durable: bool, is_given_up: &AtomicBool) -> Result<(), SinkError> {
         let path = self.path.clone();
         let failed = |operation, source| SinkError::from_io(operation, &path, source);
         if self.overwrite {
@@ -198,7 +211,14 @@ fn refuse_other(path: &Path, old: &File) -> Result<(), SinkError> {
 
 /// Refuses to replace a file that a VM uses, because the VM would keep writing to the unlinked old file.
 fn refuse_used(path: &Path, user: impl FnOnce(&File) -> io::Result<Option<&'static str>>) -> Result<(), SinkError> {
-    let Ok(file) = File::open(path) else { return Ok(()) };
+    let file = match nfs::open(path) {
+        Ok(file) => file,
+        // ◆ On NFS the VM may run on any host, and only the file's locks show that.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && nfs::is_on_nfs(path) => {
+            return Err(SinkError::from_io("look for locks of", path, error));
+        }
+        Err(_) => return Ok(()),
+    };
     match user(&file) {
         Ok(None) => Ok(()),
         Ok(Some(why)) => Err(SinkError::InUse {

@@ -21,6 +21,7 @@ use super::warnings::Warnings;
 use super::writeback::Writeback;
 use super::{DiskSink, Extent, PartialFile, SinkError, SinkSpec, check_range, clone, dependent_images, look_for_users};
 use crate::device;
+use crate::nfs;
 use crate::source::{DiskFormat, data_extents, in_use};
 
 /// Buffers per `pwritev` call; the kernel allows 1024.
@@ -170,12 +171,9 @@ impl RawSink {
             FileType::BlockDevice => (true, OFlags::EXCL),
             _ => return Err(SinkError::NotADisk(path.clone())),
         };
-        let file = File::options()
-            .read(true)
-            .write(true)
-            .custom_flags(flags.bits() as i32)
-            .open(path)
-            .map_err(failed)?;
+        let mut options = File::options();
+        options.read(true).write(true).custom_flags(flags.bits() as i32);
+        let file = nfs::as_owner(path, || options.open(path)).map_err(failed)?;
         if let Some(why) = in_use::mark(&file, DiskFormat::Raw).map_err(failed)? {
             return Err(SinkError::InUse {
                 path: path.clone(),

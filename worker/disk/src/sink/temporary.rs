@@ -20,6 +20,7 @@ use tresor_vocabulary::ids::{hex, random_bytes};
 use tresor_worker_host::byte_locks::{self, ByteLockMode};
 
 use super::SinkSpec;
+use crate::nfs;
 use crate::source::in_use;
 
 /// How many bytes of the target's name the temporary name keeps. File names have at most 255.
@@ -115,7 +116,10 @@ fn space_of(path: &Path) -> u64 {
 /// The space that a target's temporary files take. Its next restore adopts or removes them.
 #[doc(hidden)]
 pub fn space_of_temporary_files(target: &Path) -> u64 {
-    list(target).iter().map(|listed| space_of(&listed.path)).sum()
+    nfs::as_owner(target, || list(target))
+        .iter()
+        .map(|listed| space_of(&listed.path))
+        .sum()
 }
 
 /// Locks and returns the largest leftover file with this tag.
@@ -168,7 +172,8 @@ pub(super) fn remove_abandoned(target: &Path) {
 #[doc(hidden)]
 pub fn remove_partial_file(path: &Path) {
     // Nothing is ever adopted on a file system without locks.
-    if open(path).is_ok_and(|file| lock(&file).unwrap_or(true) && std::fs::remove_file(path).is_ok()) {
+    let remove = || open(path).is_ok_and(|file| lock(&file).unwrap_or(true) && std::fs::remove_file(path).is_ok());
+    if nfs::as_owner(path, remove) {
         tracing::debug!(path = %path.display(), "removed a partial file");
     }
 }

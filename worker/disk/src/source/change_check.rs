@@ -10,6 +10,7 @@ use rustix::fs::{FileType, Stat};
 use super::device_users::{self, Users};
 use super::{ReadStability, SourceError, in_use};
 use crate::device;
+use crate::nfs;
 
 /// A snapshot of the metadata of a file or device.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,7 +46,7 @@ impl WatchedFile {
         if !matches!(kind, FileType::RegularFile | FileType::BlockDevice) {
             return Err(SourceError::NotADisk(path.to_owned()));
         }
-        let file = File::open(path).map_err(failed("open"))?;
+        let file = nfs::open(path).map_err(failed("open"))?;
         let stat = rustix::fs::fstat(&file).map_err(|e| failed("open")(e.into()))?;
         if FileType::from_raw_mode(stat.st_mode) != kind {
             return Err(SourceError::NotADisk(path.to_owned()));

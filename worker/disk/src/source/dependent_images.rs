@@ -12,6 +12,7 @@ use rustix::fs::OFlags;
 
 use super::header::{self, HeaderError, HeaderInfo};
 use super::{DiskFormat, hyperv};
+use crate::nfs;
 
 /// The magic bytes of image formats.
 const BEGINNINGS: [(&[u8], DiskFormat); 5] = [
@@ -45,7 +46,8 @@ pub(crate) fn image_above(target: &Path) -> io::Result<Option<DependentImage>> {
     };
     // Hyper-V images also identify their parent by id, so parse the target's own header.
     let base = open_image(&target).and_then(|(file, format)| hyperv_image(&file, format));
-    for entry in folder.read_dir()?.flatten() {
+    let entries = nfs::as_owner(folder, || folder.read_dir().map(|all| Vec::from_iter(all.flatten())))?;
+    for entry in entries {
         let path = entry.path();
         let is_other = entry
             .metadata()
@@ -73,7 +75,7 @@ fn identity(found: &Metadata) -> (u64, u64) {
 fn open_image(path: &Path) -> Option<(File, DiskFormat)> {
     // The entry may have become a pipe since.
     let flags = OFlags::NONBLOCK.bits() as i32;
-    let file = File::options().read(true).custom_flags(flags).open(path).ok()?;
+    let file = nfs::as_owner(path, || File::options().read(true).custom_flags(flags).open(path)).ok()?;
     let head = header::read_up_to(&file, 0, 32).ok()?;
     let (_, format) = BEGINNINGS.iter().find(|(beginning, _)| head.starts_with(beginning))?;
     Some((file, *format))

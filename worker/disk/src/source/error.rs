@@ -121,7 +121,9 @@ impl SourceError {
             Self::Shrunk { .. } => {
                 Some("another program shortened the file during the backup; stop that program and back up again")
             }
-            Self::Denied { .. } => Some("run the command as a user who may read the disk"),
+            Self::Denied { .. } => {
+                Some("run the command as a user who may read the disk; for NFS, a service needs `tresor setup --nfs`")
+            }
             Self::Reference { permissible: true, .. } => Some("use --allow-backing if you trust the image"),
             Self::Malformed { .. } => {
                 // Do not suggest to store it as a raw disk. With an incomplete image, that gives a backup that nobody can use.

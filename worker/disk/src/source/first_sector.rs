@@ -8,6 +8,7 @@ use rustix::fs::SeekFrom;
 
 use super::header::{self, ExtentFile, HeaderError, read_up_to, sector_offset};
 use super::{DiskFormat, hyperv};
+use crate::nfs;
 
 const SECTOR: usize = 512;
 
@@ -20,7 +21,7 @@ pub(crate) fn first_sector(path: &Path, format: DiskFormat) -> io::Result<Vec<u8
 }
 
 fn look(path: &Path, format: DiskFormat) -> Result<Vec<u8>, HeaderError> {
-    let file = File::open(path)?;
+    let file = nfs::open(path)?;
     let size = rustix::fs::seek(&file, SeekFrom::End(0)).map_err(io::Error::from)?;
     let read = reader(&file);
     let header::HeaderInfo { parts, is_luks, .. } = header::examine(&file, size, format)?;
@@ -46,7 +47,7 @@ fn look_at_part(image: &Path, part: &ExtentFile) -> Result<Vec<u8>, HeaderError>
     if part.name.contains('/') {
         return Err(io::Error::from(io::ErrorKind::Unsupported).into());
     }
-    let file = File::open(image.with_file_name(&part.name))?;
+    let file = nfs::open(&image.with_file_name(&part.name))?;
     let read = reader(&file);
     let place = match &part.flat {
         Some(place) => Some(place.start),

@@ -18,6 +18,7 @@ use super::header::{self, Backing, HeaderError};
 use super::mapped::MappedImage;
 use super::raw::check_size;
 use super::{DiskFormat, DiskSource, Extent, ReadStability, SourceDescription, SourceError, SourceSpec, check_range};
+use crate::nfs;
 use crate::qemu::{Access, Node, QemuExport, Secret};
 
 /// Maximum length of a backing chain.
@@ -327,7 +328,7 @@ impl ReferencePolicy {
 fn reads_past_cache(files: &[WatchedFile]) -> bool {
     let direct = files.iter().all(|file| {
         let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        rustix::fs::open(&file.path, flags, Mode::empty()).is_ok()
+        nfs::as_owner(&file.path, || rustix::fs::open(&file.path, flags, Mode::empty())).is_ok()
     });
     direct && !files.iter().all(is_cached)
 }

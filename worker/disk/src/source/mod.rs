@@ -29,6 +29,7 @@ use async_trait::async_trait;
 use bytes::{Buf, BytesMut};
 use tresor_worker_host::blocking::blocking;
 
+use crate::nfs;
 pub use attributes::DiskAttributes;
 pub(crate) use dependent_images::{DependentImage, image_above};
 pub use error::SourceError;
@@ -86,7 +87,7 @@ pub fn is_luks(image: &Path) -> Result<bool, SourceError> {
 
 fn examined(image: &Path) -> Result<(File, u64, header::HeaderInfo), SourceError> {
     let failed = |source| SourceError::from_io("read", image, source);
-    let file = File::open(image).map_err(failed)?;
+    let file = nfs::open(image).map_err(failed)?;
     let size = file.metadata().map_err(failed)?.len();
     let facts = header::examine(&file, size, DiskFormat::Qcow2);
     let facts = facts.map_err(|error| image::named_error(image, DiskFormat::Qcow2, error))?;

@@ -23,6 +23,7 @@ use super::{
     SourceError, SourceSpec,
 };
 use crate::device::{is_aligned, open_past_cache, read_direct};
+use crate::nfs;
 
 /// Bytes per non-blocking cache read. Such a read may start I/O for missing pages, so a larger piece would make the next one look cached.
 /// Smaller pieces need more calls.
@@ -70,7 +71,7 @@ pub(super) fn likeness(spec: &SourceSpec) -> io::Result<Option<FormatHint>> {
     if FileType::from_raw_mode(found.st_mode) != FileType::RegularFile {
         return Ok(None);
     }
-    FormatHint::of_file(&File::open(&spec.path)?)
+    FormatHint::of_file(&nfs::open(&spec.path)?)
 }
 
 /// Refuses empty disks, and disks too large for a recipe.

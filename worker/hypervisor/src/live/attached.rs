@@ -1,6 +1,5 @@
 //! The files that a VM's point keeps besides its disks.
 
-use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
@@ -19,6 +18,7 @@ use super::excluded;
 use super::plan::LeftOut;
 use super::secrets::{SECRETS, VmSecrets};
 use super::xml::Element;
+use tresor_worker_disk::nfs;
 
 /// The persistent definition, used to recreate the VM.
 pub const DEFINITION: &str = "domain.xml";
@@ -167,7 +167,7 @@ pub(super) fn state_path(config: &MachineConfig, domain: &Domain, name: &str) ->
 
 fn read_small(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = Vec::new();
-    match File::open(path)?.take(FILE_MAX + 1).read_to_end(&mut file)? as u64 {
+    match nfs::open(path)?.take(FILE_MAX + 1).read_to_end(&mut file)? as u64 {
         ..=FILE_MAX => Ok(file),
         _ => Err(io::ErrorKind::FileTooLarge.into()),
     }

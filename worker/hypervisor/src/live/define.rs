@@ -33,6 +33,7 @@ use super::manager::{self, Manager};
 use super::secrets::VmSecrets;
 use super::xml::Element;
 use super::{LiveError, MachineConfig};
+use tresor_worker_disk::nfs;
 
 /// A VM restore that has passed its checks, so its disks can be written.
 pub struct VmRestore {
@@ -511,9 +512,11 @@ pub fn make_folder(path: &Path) -> Result<(), SinkError> {
     if path.is_dir() {
         return Ok(());
     }
-    let made = std::fs::create_dir(path)
-        .and_then(|()| std::fs::set_permissions(path, Permissions::from_mode(0o711)))
-        .and_then(|()| durable::sync_folder_of(path));
+    let made = nfs::as_owner(path, || {
+        std::fs::create_dir(path)?;
+        std::fs::set_permissions(path, Permissions::from_mode(0o711))?;
+        durable::sync_folder_of(path)
+    });
     made.map_err(|source| SinkError::from_io("make directory", path, source))
 }
 
@@ -528,7 +531,9 @@ pub(super) fn make_tpm_folder(tpm: &Path, files: &[(PathBuf, Vec<u8>)]) -> Resul
 
 pub(super) fn write(files: &[(PathBuf, Vec<u8>)]) -> Result<(), SinkError> {
     for (path, file) in files {
-        let written = durable::make_folder(durable::folder_of(path)).and_then(|()| durable::replace(path, file));
+        let written = nfs::as_owner(path, || {
+            durable::make_folder(durable::folder_of(path)).and_then(|()| durable::replace(path, file))
+        });
         written.map_err(|source| SinkError::from_io("write", path, source))?;
     }
     Ok(())

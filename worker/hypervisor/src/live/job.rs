@@ -42,6 +42,7 @@ use super::snapshot::Snapshot;
 use super::vm_inspection::{Parent, look};
 use super::xml::Element;
 use super::{LiveError, MachineConfig, bitmaps, janitor, libvirt_xml, name};
+use tresor_worker_pipeline::path_guard;
 
 /// Timeout of the query for free scratch space.
 const ROOM_MAX: Duration = Duration::from_secs(20);
@@ -483,7 +484,11 @@ impl VmBackupContext {
         let sizes = self.config.hypervisor.sizes(self.machine).await?;
         let sizes = plan.disks.iter().filter_map(|disk| sizes.get(&disk.target).copied());
         let folder = scratch.to_owned();
-        let free = tokio::time::timeout(ROOM_MAX, blocking(move || files::free(&folder))).await;
+        let measure = move || {
+            path_guard::check_mounted(&folder)?;
+            files::free(&folder)
+        };
+        let free = tokio::time::timeout(ROOM_MAX, blocking(measure)).await;
         let free = free.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
         let free = free.map_err(|source| LiveError::Scratch {
             folder: scratch.to_owned(),

@@ -27,6 +27,7 @@ use super::host_resources::Network;
 use super::secrets::VmSecrets;
 use super::xml::{Element, Node};
 use super::{LiveError, MachineConfig, define};
+use tresor_worker_disk::nfs;
 
 /// How long a failover gives libvirt to end a running copy.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -198,7 +199,7 @@ impl ThrowAway {
 
     fn remove(&self) {
         for folder in &self.folders {
-            let _ = std::fs::remove_dir_all(folder);
+            let _ = nfs::remove_dir_all(folder);
         }
     }
 }

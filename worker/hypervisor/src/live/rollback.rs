@@ -30,6 +30,7 @@ use super::plan::left_out;
 use super::secrets::{self, VmSecrets};
 use super::xml::Element;
 use super::{LiveError, MachineConfig, define, disk_identity, encryption, volumes};
+use tresor_worker_disk::nfs;
 
 #[derive(Debug)]
 pub enum RollbackError {
@@ -395,12 +396,13 @@ impl<'p> Rollback<'p> {
             define::make_tpm_folder(&tpm, &files)?;
             for (path, _) in files.iter().filter(|(path, _)| keeps_old && path.exists()) {
                 let old = path.with_added_extension("old");
-                std::fs::copy(path, &old).map_err(|source| SinkError::from_io("write", &old, source))?;
+                nfs::as_owner(path, || std::fs::copy(path, &old))
+                    .map_err(|source| SinkError::from_io("write", &old, source))?;
             }
             let owners = Vec::from_iter(files.iter().map(|(path, _)| path.metadata().ok()));
             define::write(&files)?;
             for ((path, _), old) in files.iter().zip(owners) {
-                old.inspect(|old| keep_owner(path, old));
+                old.inspect(|old| nfs::as_owner(path, || keep_owner(path, old)));
             }
             Ok::<_, LiveError>(())
         });

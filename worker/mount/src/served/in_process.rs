@@ -18,6 +18,7 @@ use tresor_worker_pipeline::files;
 use super::disk::ServedDisk;
 use super::process::{Process, bind, take};
 use super::{ExportEndpoint, Served};
+use tresor_worker_disk::nfs;
 
 /// The socket's name in a private directory.
 const SOCKET: &str = "nbd";
@@ -41,7 +42,7 @@ struct Socket {
 impl Drop for Socket {
     fn drop(&mut self) {
         // Ignore errors: the next `bind` replaces a stale socket.
-        let _ = std::fs::remove_file(&self.path);
+        let _ = nfs::remove_file(&self.path);
     }
 }
 

@@ -46,6 +46,8 @@ use super::disk::ServedDisk;
 use super::orders::{Access, Answer, Listen, Orders, Route};
 use super::worker_requests::{WorkerReply, WorkerRequests};
 use super::{ExportEndpoint, Served};
+use tresor_worker_disk::nfs;
+use tresor_worker_hypervisor::selinux;
 
 /// Timeout for the worker's orders.
 const ORDERS_MAX: Duration = Duration::from_secs(20);
@@ -228,13 +230,24 @@ pub(super) fn take(room: &Path, words: &Path) -> io::Result<(Lock, UnixListener)
 
 /// Binds a socket, replacing a stale one. Members of `group` may connect, too. Anything else at `path` stays, and is an error.
 pub(super) fn bind(path: &Path, group: Option<u32>) -> io::Result<UnixListener> {
+    let runtime = tokio::runtime::Handle::current();
+    nfs::as_owner(path, || {
+        let _entered = runtime.enter();
+        bind_as_owner(path, group)
+    })
+}
+
+fn bind_as_owner(path: &Path, group: Option<u32>) -> io::Result<UnixListener> {
     // Only a socket without a listener refuses a connection in this way.
     let left = std::os::unix::net::UnixStream::connect(path);
     let is_socket = std::fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
     if is_socket && left.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
         std::fs::remove_file(path)?;
     }
-    let listener = UnixListener::bind(path)?;
+    let listener = match group {
+        Some(_) => selinux::bind_for_qemu(path)?,
+        None => UnixListener::bind(path)?,
+    };
     std::fs::set_permissions(path, Permissions::from_mode(0o600))?;
     let shared = group.map(|_| std::os::unix::fs::chown(path, None, group));
     match shared {

@@ -29,6 +29,8 @@ pub(super) enum Owner {
     ClusterBackup,
     Settings,
     FileSystem,
+    /// A file system that should be mounted there, and is not.
+    MissingMount,
 }
 
 impl Owner {
@@ -41,6 +43,14 @@ impl Owner {
             Self::ClusterBackup => "is the backup of a cluster",
             Self::Settings => "belongs to Tresor's programs, settings or credentials",
             Self::FileSystem => "holds a mounted file system",
+            Self::MissingMount => "is not mounted",
+        }
+    }
+
+    pub(super) fn cure(self) -> &'static str {
+        match self {
+            Self::MissingMount => "mount it, or remove it from /etc/fstab or its mount unit",
+            _ => "choose another path",
         }
     }
 }

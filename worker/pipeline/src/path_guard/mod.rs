@@ -2,12 +2,14 @@
 //!
 //! - `layout` recognises stores, homes, data directories and keys by what is on disk, whichever cluster they belong to.
 //! - [`protect`] adds the credentials and settings of this process, which look like any other file.
+//! - `mount_points` finds missing mounts, below which nothing is written either.
 //! - `links` and `mounts` find the other names of a path.
 //!
 //! The check comes before the write. It does not stop a local user who swaps a link in between.
 
 mod layout;
 mod links;
+mod mount_points;
 mod mounts;
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
@@ -67,7 +69,7 @@ impl Write {
 
 /// A path that must not be written.
 #[derive(Debug, thiserror::Error)]
-#[error("{} {}; choose another path", path.display(), owner.describe())]
+#[error("{} {}; {}", path.display(), owner.describe(), owner.cure())]
 pub struct ProtectedPath {
     path: PathBuf,
     owner: Owner,
@@ -123,6 +125,19 @@ pub fn check(path: &Path, write: Write) -> Result<(), ProtectedPath> {
     PathGuard::load().check(path, write)
 }
 
+/// Refuses only a path below a missing mount. While all file systems are mounted, this does not touch the path.
+pub fn check_mounted(path: &Path) -> Result<(), ProtectedPath> {
+    refuse_below(&mount_points::unmounted(&Mounts::read()), path)
+}
+
+fn refuse_below(unmounted: &[PathBuf], path: &Path) -> Result<(), ProtectedPath> {
+    let is_above = |point: &&PathBuf| links::names(path).iter().any(|name| name.starts_with(point));
+    match unmounted.iter().find(is_above) {
+        Some(point) => Err(ProtectedPath::new(point, Owner::MissingMount)),
+        None => Ok(()),
+    }
+}
+
 /// As [`check`], with the error of a restore.
 pub fn check_target(path: &Path, write: Write) -> Result<(), SinkError> {
     check(path, write).map_err(|refusal| refusal.at_target(path))
@@ -131,6 +146,7 @@ pub fn check_target(path: &Path, write: Write) -> Result<(), SinkError> {
 /// Checks many paths. It inspects each directory only once, so a restored copy of a store does not block its own remaining files.
 pub struct PathGuard {
     mounts: Mounts,
+    unmounted: Vec<PathBuf>,
     in_use: Vec<(PathBuf, Owner)>,
     layouts: BTreeMap<PathBuf, Vec<&'static Layout>>,
 }
@@ -147,8 +163,10 @@ impl PathGuard {
                 _ => in_use.extend(links::names(&path).into_iter().map(|name| (name, owner))),
             }
         }
+        let mounts = Mounts::read();
         Self {
-            mounts: Mounts::read(),
+            unmounted: mount_points::unmounted(&mounts),
+            mounts,
             in_use,
             layouts: BTreeMap::new(),
         }
@@ -156,6 +174,7 @@ impl PathGuard {
 
     /// See [`check`].
     pub fn check(&mut self, path: &Path, write: Write) -> Result<(), ProtectedPath> {
+        refuse_below(&self.unmounted, path)?;
         let Some(layout) = write.layout() else {
             self.check_names(path, write)?;
             return self.check_file(path, write);

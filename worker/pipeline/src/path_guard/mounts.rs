@@ -27,6 +27,8 @@ struct Mount {
     source: PathBuf,
     /// This describes the file system. A service's sandbox may still mount it read-only.
     is_writable: bool,
+    /// `root` is a subvolume of Btrfs.
+    is_subvolume: bool,
 }
 
 /// What writable file systems are stored on.
@@ -68,6 +70,19 @@ impl Mounts {
             .iter()
             .filter(|other| other.device == own.device && *other != own);
         others.filter_map(alias).collect()
+    }
+
+    /// Whether a file system is mounted at exactly this path.
+    ///
+    /// ◆ A service's sandbox binds each writable directory to itself. That is no mount: it shows what the file system above has there.
+    pub(super) fn is_mounted(&self, point: &Path) -> bool {
+        let above = point.parent().and_then(|parent| self.mount_of(parent));
+        let shows_the_same = |mount: &Mount, above: &Mount| {
+            let below = point.strip_prefix(&above.point).unwrap_or(point);
+            mount.device == above.device && mount.root == above.root.join(below) && !mount.is_subvolume
+        };
+        let mut here = self.table.iter().filter(|mount| mount.point == point);
+        above.is_none() || here.any(|mount| !above.is_some_and(|above| shows_the_same(mount, above)))
     }
 
     /// Whether two paths are in one file system. Touches neither.
@@ -143,12 +158,15 @@ impl Mount {
             point: unescape(point),
             source: unescape(source),
             is_writable: options.starts_with(b"rw"),
+            is_subvolume: options
+                .split(|byte| *byte == b',')
+                .any(|option| option.strip_prefix(b"subvol=") == Some(root)),
         })
     }
 }
 
 /// Decodes octal escapes, such as `\040` for a space.
-fn unescape(mut field: &[u8]) -> PathBuf {
+pub(super) fn unescape(mut field: &[u8]) -> PathBuf {
     let mut path = Vec::new();
     while let [first, rest @ ..] = field {
         let digits = rest.get(..3).filter(|_| *first == b'\\');

@@ -192,3 +192,38 @@ fn a_new_store_covers_neither_a_home_that_resembles_a_store_nor_a_cluster_backup
     std::fs::write(host.path("s/cluster/prod"), "tresor state 1\n").unwrap();
     assert_eq!(host.owner("s", Write::Store), Some(Owner::ClusterBackup));
 }
+
+#[test]
+fn nothing_is_written_below_a_missing_mount_even_if_the_sandbox_binds_its_directory() {
+    let fstab = b"# /dev/old /old ext4\nUUID=1 / ext4\n/dev/sda2 none swap\nnas:/b /srv/backup nfs nofail\nnas:/i /srv/my\\040images/ nfs\n\
+        /dev/sdb /late xfs\nnas:/a /auto nfs x-systemd.automount\n/same /same none bind\n/dev/sdc /pool/var btrfs subvol=var\n";
+    let unit = mount_points::of_unit("[Mount]\nWhat=nas:/u\nWhere = /mnt/unit\n");
+    let table = b"1 0 8:1 / / ro - ext4 /dev/sda1 rw\n\
+        2 1 8:1 /srv/backup /srv/backup rw - ext4 /dev/sda1 rw\n\
+        3 1 8:1 /late /late rw - ext4 /dev/sda1 rw\n\
+        4 3 8:16 / /late rw - xfs /dev/sdb rw\n\
+        5 1 0:40 / /auto rw - autofs systemd-1 rw\n\
+        6 1 0:41 / /pool rw - btrfs /dev/sdc rw,subvol=/\n\
+        7 6 0:41 /var /pool/var rw - btrfs /dev/sdc rw,subvolid=256,subvol=/var\n";
+    let configured = mount_points::of_fstab(fstab).into_iter().chain(unit);
+    let unmounted = mount_points::missing(configured, &Mounts::parse(table, Path::new("/nonexistent")));
+    let is_refused = |path: &str| refuse_below(&unmounted, Path::new(path)).is_err();
+
+    for path in [
+        "/srv/backup",
+        "/srv/backup/main",
+        "/srv/my images/web.img",
+        "/mnt/unit/a",
+        "/srv/x/../backup/a",
+    ] {
+        assert!(is_refused(path), "{path}");
+    }
+    for path in ["/srv/backups", "/old/a", "/late/a", "/auto/a", "/same/a", "/pool/var/a"] {
+        assert!(!is_refused(path), "{path}");
+    }
+    let refusal = refuse_below(&unmounted, Path::new("/srv/backup/main")).unwrap_err();
+    assert!(
+        refusal.to_string().starts_with("/srv/backup is not mounted; mount it"),
+        "{refusal}"
+    );
+}

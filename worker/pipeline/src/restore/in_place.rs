@@ -4,7 +4,6 @@
 //! Otherwise the disk is written directly, under guard ([`super::guarded`]).
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -22,6 +21,7 @@ use super::guarded::{Note, guarded};
 use super::place::{PlacedDisk, spec_of};
 use crate::cores::Cores;
 use crate::error::WorkerError;
+use tresor_worker_disk::nfs;
 
 /// An open in-place target.
 pub(super) struct InPlaceTarget {
@@ -90,7 +90,7 @@ impl InPlaceTarget {
         }
         self.sink.abandon().await;
         let path = placed.target.path.clone();
-        let synced = blocking(move || File::open(&path)?.sync_all()).await;
+        let synced = blocking(move || nfs::open(&path)?.sync_all()).await;
         synced.map_err(|source| failed(SinkError::from_io("sync", &placed.target.path, source)))
     }
 }

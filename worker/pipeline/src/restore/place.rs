@@ -16,6 +16,7 @@ use super::targets::{DestinationKind, Target, plan_targets};
 use super::{MERGE_GAP_LOCAL, MERGE_GAP_REMOTE};
 use crate::error::WorkerError;
 use crate::path_guard::{self, Write};
+use tresor_worker_disk::nfs;
 
 /// What to do with an existing target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -179,7 +180,7 @@ pub fn make_folder(placed: &[PlacedDisk<'_>], to: &Path) -> Result<(), SinkError
     if !goes_inside || to.is_dir() {
         return Ok(());
     }
-    std::fs::create_dir(to).map_err(|source| match (source.kind(), to.parent()) {
+    nfs::as_owner(to, || std::fs::create_dir(to)).map_err(|source| match (source.kind(), to.parent()) {
         (std::io::ErrorKind::NotFound, Some(above)) => SinkError::NoFolder(above.to_owned()),
         _ => SinkError::from_io("make directory", to, source),
     })

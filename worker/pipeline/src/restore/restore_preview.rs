@@ -1,6 +1,5 @@
 //! Previews a restore. Reads the recipes and inspects the targets, and writes nothing.
 
-use std::fs::File;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -25,6 +24,7 @@ use super::place::{Existing, PlacedDisk, refuse_missing_folder, refuse_wrong_nam
 use super::scan::{RecipeScan, measure};
 use super::space_check;
 use crate::error::WorkerError;
+use tresor_worker_disk::nfs;
 
 /// Time budget for reading recipes. The rest of a larger disk is extrapolated.
 const READS_MAX: Duration = Duration::from_secs(12);
@@ -218,9 +218,7 @@ async fn look(plan: &mut RestorePlan, disk: &mut DiskPlan, placed: &PlacedDisk<'
             Existing::Overwrite if exists => RestoreWay::Replace,
             Existing::Overwrite | Existing::Refuse => RestoreWay::New,
         };
-        let user = File::open(&path)
-            .ok()
-            .filter(|_| exists && existing != Existing::Refuse);
+        let user = nfs::open(&path).ok().filter(|_| exists && existing != Existing::Refuse);
         let user = user.and_then(|file| in_use::user(&file, format).ok().flatten());
         let user = user.map(|why| SinkError::InUse {
             path: path.clone(),

@@ -3,7 +3,6 @@
 //! ◆ No note of progress exists. Every range that may hold data is read, and compared with the point.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
@@ -24,6 +23,7 @@ use super::place::{Existing, PlacedDisk, spec_of};
 use super::{RestoreOutcome, RestoreRequest};
 use crate::cores::Cores;
 use crate::error::WorkerError;
+use tresor_worker_disk::nfs;
 
 /// Makes the new files of a restore resumable.
 #[derive(Clone, Copy)]
@@ -199,8 +199,8 @@ pub(super) async fn accept_complete(
     }
     // ◆ The attempt may have been killed before it synced the directory.
     let synced = blocking(move || {
-        File::open(&path)?.sync_all()?;
-        File::open(folder_of(&path))?.sync_all()
+        nfs::open(&path)?.sync_all()?;
+        nfs::open(folder_of(&path))?.sync_all()
     });
     let synced = synced.await;
     synced.map_err(|source| failed(SinkError::from_io("sync", &placed.target.path, source)))?;

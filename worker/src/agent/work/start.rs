@@ -36,6 +36,7 @@ use crate::agent::port::detached::PointRead;
 use crate::agent::port::machine::MachineTarget;
 use crate::agent::port::{Outcome, RestoreWork};
 use crate::agent::progress::{Stage, StopCause};
+use tresor_worker_disk::nfs;
 
 /// The QMP socket of a manually started QEMU, in the directory with its disks.
 const QMP: &str = "qmp";
@@ -89,7 +90,7 @@ pub(super) async fn run(
         if job.stop.cause() == Some(StopCause::Cancelled) && moving.abandon().await? {
             job.processes.release(&process)?;
             job.processes.end(process, ProcessCommand::End).await;
-            let _ = std::fs::remove_file(&start.socket);
+            let _ = nfs::remove_file(&start.socket);
         }
         return Err(error);
     }
@@ -99,7 +100,7 @@ pub(super) async fn run(
     // ◆ Release the point only here. The notes stay until the log knows that the job has ended, or a retry would take the disks for foreign ones.
     job.processes.release(&process)?;
     job.processes.stop(&process, ProcessCommand::End).await;
-    let _ = std::fs::remove_file(&start.socket);
+    let _ = nfs::remove_file(&start.socket);
     Ok(start.report(&moving, warnings))
 }
 
