@@ -14,7 +14,7 @@ use prost::Message as _;
 use protox::prost_reflect::{DescriptorPool, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 
 /// The services of a coordinator. Each of their methods must name a permission.
-const GUARDED: [&str; 5] = ["Admin", "Agent", "Join", "KeyCheck", "Peer"];
+const GUARDED: [&str; 6] = ["Admin", "Agent", "Join", "KeyCheck", "Peer", "RootLogin"];
 /// The services that users call. Their requests have tighter limits than those of nodes.
 const FOR_USERS: [&str; 2] = ["Admin", "Files"];
 

@@ -11,6 +11,7 @@ use serde::Serialize;
 use tracing::{Instrument as _, Span};
 use tresor_cli_base::app::App;
 use tresor_cli_base::args::{Cli, Verb, WorkerVerb, help};
+use tresor_cli_base::config::address::Target;
 use tresor_cli_base::config::{self, FileConfig};
 use tresor_cli_base::error::CliError;
 use tresor_cli_base::exit::{Code, Failure};
@@ -20,6 +21,8 @@ use tresor_vocabulary::build_info;
 
 use crate::logging::{self, Logging};
 use crate::verb;
+use crate::verb::host::redirect::{self, Redirect};
+use crate::verb::host::root_login;
 
 /// Threads for I/O, hashing and compression. Each keeps its buffers, so this bounds memory. Far fewer saturate all cores and a disk.
 const BLOCKING_THREADS: usize = 16;
@@ -63,8 +66,8 @@ pub fn run() -> ExitCode {
     let screen = Screen::new(cli.global.quiet, cli.global.json);
     let is_as_of = cli.global.as_of.is_some();
     let (result, vault) = match prepare(&cli, &screen) {
-        Ok((app, logging)) => {
-            let result = start(&app, cli.verb, &word);
+        Ok((app, logging, redirect)) => {
+            let result = start(&app, cli.verb, &word, &redirect);
             logging.finish();
             (result, app.settings.vault.value)
         }
@@ -94,7 +97,7 @@ pub fn run() -> ExitCode {
     ExitCode::from(code.number())
 }
 
-fn prepare(cli: &Cli, screen: &Screen) -> Result<(App, Logging), CliError> {
+fn prepare(cli: &Cli, screen: &Screen) -> Result<(App, Logging, Redirect), CliError> {
     let env = |name: &str| std::env::var_os(name);
     // These verbs describe the program itself. No setting matters to them, and a wrong one must not stop them.
     // That also holds for a lab, whose namespaces may hide the home.
@@ -102,7 +105,8 @@ fn prepare(cli: &Cli, screen: &Screen) -> Result<(App, Logging), CliError> {
         cli.verb,
         Verb::Completion { .. } | Verb::Man { .. } | Verb::Reference | Verb::Worker(WorkerVerb::Lab)
     );
-    let home = config::home(&cli.global, &env)?;
+    let mut home = config::home(&cli.global, &env)?;
+    let redirect = redirect::apply(cli, &mut home, screen)?;
     let file = if about_itself {
         FileConfig::default()
     } else {
@@ -115,14 +119,17 @@ fn prepare(cli: &Cli, screen: &Screen) -> Result<(App, Logging), CliError> {
             file => file?,
         }
     };
-    let settings = config::resolve(home, &cli.global, &env, file)?;
+    let mut settings = config::resolve(home, &cli.global, &env, file)?;
+    if let Some(login) = &redirect.login {
+        settings.cluster.value = Target::Named(login.clone());
+    }
     let otlp = settings.otlp.value.as_ref().filter(|_| !about_itself);
     let (log, format) = (&settings.log.value, settings.log_format.value);
     let logging = logging::start(log, format, screen, otlp, cli.verb.service())?;
-    Ok((App::new(&cli.global, settings, screen.clone()), logging))
+    Ok((App::new(&cli.global, settings, screen.clone()), logging, redirect))
 }
 
-fn start(app: &App, verb: Verb, word: &str) -> Result<Answer, CliError> {
+fn start(app: &App, verb: Verb, word: &str, redirect: &Redirect) -> Result<Answer, CliError> {
     // With huge pages, the kernel zeroes unused memory at the start of every thread's heap. That costs a third of the memory,
     // and a twentieth of the time of a first backup. An older kernel rejects this call, which is harmless.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
@@ -136,7 +143,17 @@ fn start(app: &App, verb: Verb, word: &str) -> Result<Answer, CliError> {
         Some(_) => Span::none(),
         None => logging::command(word),
     };
-    let result = runtime.block_on(Box::pin(verb::run(app, verb)).instrument(span));
+    let command = async {
+        if redirect.renews_login {
+            let renewed = Box::pin(root_login::renew(app)).await;
+            // A cluster that does not answer may be the reason for the support bundle.
+            if !matches!(verb, Verb::SupportBundle(_)) {
+                renewed?;
+            }
+        }
+        Box::pin(verb::run(app, verb)).await
+    };
+    let result = runtime.block_on(command.instrument(span));
     runtime.shutdown_timeout(PATIENCE);
     result
 }

@@ -582,9 +582,12 @@ fn a_schedule_that_nothing_runs_is_named_when_its_item_is_protected() {
     let protect = ["item", "protect", "web", &image, "--policy", "nightly"];
     site.says(&protect, 0, &["nothing runs this schedule"]);
     site.json(&["backup", "--item", "web"]);
-    site.says(&["status", "--check"], 0, &[]);
+    site.says(&["status", "--check"], 0, &["nothing runs the schedules"]);
+    site.says(&["explain", "item", "web"], 0, &["Nothing runs its schedule"]);
 
     let _node = Node::start(&site);
+    let ran = site.says(&["status"], 0, &[]);
+    assert!(!ran.stderr.contains("nothing runs"), "{ran}");
     let other = site.file("db.img", disk(2));
     let ran = site.says(&["item", "protect", "db", &other, "--policy", "nightly"], 0, &[]);
     assert!(!ran.stderr.contains("nothing runs"), "{ran}");

@@ -103,6 +103,7 @@ fn move_of_cluster(verb: &ClusterVerb) -> Option<Move> {
         | ClusterVerb::SignIn(_)
         | ClusterVerb::ConfirmClock(_)
         | ClusterVerb::ConfirmKey
+        | ClusterVerb::Zone { .. }
         | ClusterVerb::Backup(_)
         | ClusterVerb::VaultKey(_) => None,
     }

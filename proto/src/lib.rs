@@ -35,6 +35,8 @@ pub mod files_ticket;
 pub mod gateway;
 #[doc(hidden)]
 pub mod input_limits;
+#[doc(hidden)]
+pub mod members;
 pub mod metrics;
 mod owner_change;
 pub mod points;

@@ -11,6 +11,7 @@ use tresor_vocabulary::values::Explainable;
 
 use crate::conditions;
 use crate::conditions::ConditionOutput;
+use crate::output::RUN_SCHEDULES;
 use crate::point::named_point;
 
 #[derive(Serialize)]
@@ -45,7 +46,16 @@ pub async fn run(app: &App, args: ExplainArgs) -> Result<Answer, CliError> {
         kind: kind.clone(),
         name: asked,
     };
-    let explained = cluster.explain(request).await.doing(doing)?;
+    let mut explained = cluster.explain(request).await.doing(doing)?;
+    if Explainable::of(&kind) == Some(Explainable::Item)
+        && app.is_node_brief()
+        && let Ok(Some(item)) = cluster.find_item(&name, &app.cluster_vault(None)).await
+        && !item.next_due.is_empty()
+    {
+        explained
+            .because
+            .push(format!("Nothing runs its schedule; {RUN_SCHEDULES}."));
+    }
     let shown = ExplainOutput {
         what: explained.what,
         because: explained.because,

@@ -8,7 +8,7 @@ mod config;
 mod connection;
 mod console;
 mod coordinator;
-mod host;
+pub(crate) mod host;
 mod paths;
 mod process;
 mod status;
@@ -21,6 +21,7 @@ use tresor_cli_base::args::needs::{NodeRequirement, VaultScope};
 use tresor_cli_base::args::{ConfigVerb, ItemVerb, NodeVerb, PointVerb, StoreVerb, VaultVerb, Verb};
 use tresor_cli_base::cluster::SavedLogin;
 use tresor_cli_base::config::Origin;
+use tresor_cli_base::config::address::Target;
 use tresor_cli_base::error::CliError;
 use tresor_cli_base::exit::Code;
 use tresor_cli_base::point_reads;
@@ -111,7 +112,8 @@ fn note_logins(app: &App, verb: &Verb) {
     let uses_home =
         needs.wants != NodeRequirement::Nothing || matches!(verb, Verb::Point(_) | Verb::Vault(VaultVerb::Key(_)));
     let reads_store = app.store().is_some() && needs.vaults != VaultScope::Given;
-    if !uses_home || reads_store || app.settings.cluster.origin != Origin::Default {
+    let is_chosen = app.settings.cluster.origin != Origin::Default || app.settings.cluster.value != Target::None;
+    if !uses_home || reads_store || is_chosen {
         return;
     }
     let logins = SavedLogin::names(&app.settings.home.value).unwrap_or_default();
@@ -157,6 +159,7 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Answer, CliError> {
         Verb::Console(args) => Box::pin(console::run(app, args)).await,
         Verb::Setup(args) => Box::pin(host::setup::run(app, *args)).await,
         Verb::Doctor => Box::pin(host::doctor::run(app)).await,
+        Verb::Login(args) if args.local => Box::pin(host::root_login::run(app, args)).await,
         Verb::Login(args) => Box::pin(login::login(app, args)).await,
         Verb::Logout(args) => login::logout(app, args),
         Verb::Cluster(verb) => Box::pin(cluster::run(app, verb)).await,

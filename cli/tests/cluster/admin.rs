@@ -147,6 +147,7 @@ played! {
     watch_audit(WatchAuditRequest) -> ListAuditResponse;
     get_status(GetStatusRequest) -> StatusReport;
     confirm_key_copy(ConfirmKeyCopyRequest) -> Empty;
+    set_zone(SetZoneRequest) -> Empty;
     explain(ExplainRequest) -> ExplainResponse;
     create_vault(CreateVaultRequest) -> Job;
     change_keys(ChangeKeysRequest) -> Job;

@@ -206,7 +206,7 @@ pub(crate) async fn join(ask: RequestContext) -> Result<Reply, PageError> {
     page(&Join {
         until: ask.frame.clock.full(&made.expires),
         command: format!(
-            "tresor worker start --join {} --token-file join-token",
+            "tresor setup hypervisor --join {} --token-file join-token",
             me.coordinators.join(",")
         ),
         token: made.token,

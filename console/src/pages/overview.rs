@@ -366,6 +366,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         proofs: proofs.into_iter().flatten().collect(),
         kit: match vaults.vaults.as_slice() {
             [] => String::new(),
+            [first, ..] if first.key_copy_confirmed => String::new(),
             _ if ask.frame.home.is_none() => String::from("tresor cluster confirm-key"),
             [first, ..] => format!("tresor vault recovery-kit {}", shell::word(&first.name)),
         },

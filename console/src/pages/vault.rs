@@ -274,6 +274,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         copy_command: format!("tresor vault store add {} URL", shell::word(&vault.name)),
         kit: match ask.frame.home.is_some() || is_managed {
             true => format!("tresor vault recovery-kit {}", shell::word(&vault.name)),
+            false if vault.key_copy_confirmed => String::new(),
             false => String::from("tresor cluster confirm-key"),
         },
         versioned: vault

@@ -438,6 +438,10 @@ pub(super) fn describe(state: &State, command: &Command) -> (AuditAction, String
                 format!("{store}: {prices}{}", budget.unwrap_or_default()),
             )
         }
+        Command::SetZone(zone) => (
+            AuditAction::SetZone,
+            format!("{} -> {zone}", state.zone().unwrap_or("none")),
+        ),
         Command::MassRestore(change) => state.describe_mass_change(change),
         Command::SetConnection { url, connection: None } => (AuditAction::RemoveConnection, url.clone()),
         Command::SetConnection {

@@ -542,6 +542,9 @@ pub enum Command {
         url: String,
         connection: Option<super::tagged::Tagged<super::connections::Connection>>,
     },
+    /// The IANA name of the cluster's time zone.
+    #[doc(hidden)]
+    SetZone(String),
 }
 
 impl Command {

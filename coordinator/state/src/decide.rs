@@ -167,6 +167,7 @@ impl State {
             Command::MassRestore(change) => self.change_mass_restore(index, actor, change),
             Command::SetTrust { worker, trust } => self.set_trust(index, *worker, trust),
             Command::SetConnection { url, connection } => self.set_connection(index, url, connection.as_deref()),
+            Command::SetZone(zone) => self.set_zone(zone),
             Command::AcceptRisk { vault, risk } => self.accept_risk(*vault, *risk),
             Command::Observe(observation) => self.record(observation),
             Command::LocateItem { item, worker } => self.locate_item(*item, worker),

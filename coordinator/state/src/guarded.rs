@@ -343,6 +343,8 @@ impl State {
                 let replaced = self.connection(url).map(|row| row.version);
                 Some(guarded(&(url, replaced, values), ""))
             }
+            // Existing schedules keep their zone.
+            C::SetZone(_) => whole(false),
             // A single restore needs no approval either.
             C::MassRestore(_) => whole(false),
             // A waiver has an effect only with a removal or a move, which need their own approval.

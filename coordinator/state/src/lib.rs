@@ -26,7 +26,7 @@
 //! | 14 | site recovery |
 //! | 15 | key slots, providers, object locks, approvals, the ransomware signal, tenants, old values in the audit trail |
 //! | 16 | the locations of VMs, the hosts of workers, the owners of holds and of restored machines, the history of the clock, inherited protections, ephemeral workers, backups beside maintenance, the preflight of recovery plans, backup copies, storage classes, excluded disks, offers to tenants |
-//! | 17 | damage tables, scrubs, points that a takeover has missed, the protocol levels of workers, the prices and traffic of stores, unfinished backups, mass restores, the trust of workers, unconfirmed moves of VMs, the connections of stores, the settings of moves |
+//! | 17 | damage tables, scrubs, points that a takeover has missed, the protocol levels of workers, the prices and traffic of stores, unfinished backups, mass restores, the trust of workers, unconfirmed moves of VMs, the connections of stores, the settings of moves, the time zone |
 //!
 //! The first store check raises the log to version 12, once all coordinators know it.
 //!
@@ -121,6 +121,7 @@ mod reply_cache;
 pub mod rules;
 #[doc(hidden)]
 pub mod scrub;
+mod settings;
 pub mod sign_ins;
 pub mod signal;
 mod site_evidence;
@@ -360,6 +361,7 @@ pub struct State {
     connections: Table<String, Tagged<connections::Connection>>,
     /// By the item that moves.
     move_settings: Table<ItemId, Tagged<owners::MoveSettings>>,
+    settings: Table<(), Tagged<settings::ClusterSettings>>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -389,7 +391,7 @@ macro_rules! with_tables {
             (76, former_points) (77, former_vaults) (78, disk_records) (79, start_plans)
             (80, prices) (81, traffic) (82, unfinished_backups) (83, mass_restores) (84, mass_items)
             (85, token_trusts) (86, worker_trusts) (87, vm_moves) (88, unconfirmed_points) (89, connections)
-            (90, move_settings))
+            (90, move_settings) (91, settings))
     };
 }
 

@@ -118,6 +118,7 @@ pub fn vault(state: &State, presence: &Presence, id: VaultId, vault: &Vault) -> 
         scrubs: super::integrity::scrubs(state, id),
         costs: super::costs::of_stores(state, id),
         repacking: super::costs::repacking(state, id),
+        key_copy_confirmed: state.has_key_copy(),
         unaccounted: super::integrity::unaccounted(state, id)
             .map(|(what, _)| format!("the store {what}"))
             .unwrap_or_default(),

@@ -93,6 +93,20 @@ pub fn read_windows(texts: &[String]) -> Result<Vec<String>, RequestError> {
     windows("rule.windows", texts)
 }
 
+/// As [`read_rule`], for a rule that may replace one of `subject`. [`State::default_zone`] explains `of_leader`.
+#[doc(hidden)]
+pub fn read_rule_of(
+    state: &State,
+    subject: &LimitSubject,
+    message: Option<&v1::LimitRule>,
+    of_leader: &str,
+) -> Result<LimitRule, RequestError> {
+    let windows = read_rule(message, of_leader)?.windows;
+    let mut rules = state.limits().get(subject).into_iter().flat_map(|limit| &limit.rules);
+    let present = rules.find(|rule| rule.windows == windows).map(|rule| &*rule.zone);
+    read_rule(message, state.default_zone(present, of_leader))
+}
+
 /// Parses and checks a rule. An empty zone means `home`.
 pub fn read_rule(message: Option<&v1::LimitRule>, home: &str) -> Result<LimitRule, RequestError> {
     let message = message.ok_or_else(|| RequestError::invalid("rule", "is missing"))?;

@@ -439,7 +439,7 @@ impl File {
     }
 }
 
-/// `zone` applies to the drill schedule unless the file names one.
+/// `zone` applies to the drill schedule, unless the file or the cluster has one.
 pub fn parse(state: &State, text: &str, zone: &str) -> Result<(VaultId, Plan), RequestError> {
     if text.len() > BYTES_MAX {
         return Err(RequestError::invalid(
@@ -452,8 +452,12 @@ pub fn parse(state: &State, text: &str, zone: &str) -> Result<(VaultId, Plan), R
         outline(&text).map_err(|(offset, error)| (offset..offset, error.to_string()))?;
         let file: File =
             toml::from_str(&text).map_err(|error| (error.span().unwrap_or_default(), shown(error.message())))?;
-        let plan = file.plan(&text, zone)?;
+        let mut plan = file.plan(&text, state.default_zone(None, zone))?;
         let vault = file.vault(state, &plan)?;
+        if file.zone.is_none() {
+            let present = state.recovery_plan(vault).map(|present| &*present.zone);
+            plan.zone = state.default_zone(present, zone).to_owned();
+        }
         for pattern in file.excluded_disks.values().flatten() {
             pattern
                 .get_ref()

@@ -127,6 +127,17 @@ fn check_lengths(message: &v1::PolicySpec) -> Result<(), RequestError> {
     Ok(())
 }
 
+/// The time zone of the policy `name`, if a request names none. [`State::default_zone`] explains `of_leader`.
+#[doc(hidden)]
+pub fn default_zone(state: &State, name: &str, of_leader: &str) -> String {
+    let present = super::resolve::policy(state, name)
+        .ok()
+        .and_then(|id| state.policies().get(&id));
+    state
+        .default_zone(present.map(|row| &*row.spec.zone), of_leader)
+        .to_owned()
+}
+
 /// Keeps the saved schedule if the request repeats its text. A saved cron line may mean something else than the same line entered now
 /// ([`Schedule::written`]), and a change of the retention must not change the schedule.
 pub fn keep_schedule(spec: &mut PolicySpec, asked: Option<&v1::PolicySpec>, kept: &PolicySpec) {

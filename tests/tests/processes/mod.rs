@@ -28,6 +28,7 @@ mod damage;
 mod divided;
 mod drills;
 mod files;
+mod first_host;
 mod full_disk;
 mod gateways;
 mod install;

@@ -126,6 +126,7 @@ closed_set! {
         SetLimit = "set limit",
         SetLocks = "set locks",
         SetPrices = "set prices",
+        SetZone = "set time zone",
         SetTrust = "set trust",
         SetConnection = "set connection",
         RemoveConnection = "remove connection",
@@ -313,6 +314,7 @@ impl AuditAction {
             | Self::SetLimit
             | Self::SetLocks
             | Self::SetPrices
+            | Self::SetZone
             | Self::SetQuota
             | Self::SetStorageClass
             | Self::AcceptLoss

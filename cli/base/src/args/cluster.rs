@@ -29,6 +29,14 @@ pub enum ClusterVerb {
     /// Each coordinator has the file in its directory. If every copy is lost, you cannot open the cluster's vaults or
     /// the backups of its state.
     ConfirmKey,
+    /// Shows or sets the cluster's time zone
+    ///
+    /// New policies, limits, digests and recovery plans get this zone unless they name one. Existing ones keep theirs.
+    Zone {
+        /// An IANA name, such as Europe/Berlin
+        #[arg(value_name = "ZONE")]
+        zone: Option<String>,
+    },
     Backup(ClusterBackupArgs),
     Restore(ClusterRestoreArgs),
     Recover(ClusterRecoverArgs),

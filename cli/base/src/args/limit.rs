@@ -60,7 +60,7 @@ pub struct LimitSetArgs {
     #[arg(long = "when", value_name = "TEXT")]
     pub windows: Vec<String>,
 
-    /// The time zone of the hours, by its IANA name: Europe/Berlin [default: the coordinator's]
+    /// The time zone of the hours, by its IANA name: Europe/Berlin [default: the cluster's]
     #[arg(long, value_name = "ZONE", requires = "windows")]
     pub zone: Option<String>,
 }

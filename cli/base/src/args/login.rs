@@ -9,15 +9,26 @@ use clap::{Args, ValueHint};
 /// The command asks for the token, or reads it from a file. You cannot write it on the command line, where others could
 /// see it. The command saves everything in HOME/clusters/NAME, which only you can read. Afterwards use --cluster NAME,
 /// or any address of the cluster.
+///
+/// Root on a coordinator needs no token: --local gets an admin token for one day.
 #[derive(Debug, Args)]
 pub struct LoginArgs {
     /// The addresses of coordinators, separated by commas: HOST:PORT,…
-    #[arg(value_name = "HOST:PORT")]
-    pub addresses: String,
+    #[arg(value_name = "HOST:PORT", required_unless_present = "local")]
+    pub addresses: Option<String>,
 
     /// The fingerprint that `tresor cluster init` printed: the SHA-256 of the CA certificate, 64 hexadecimal digits
-    #[arg(long, value_name = "SHA256")]
-    pub ca_fingerprint: String,
+    #[arg(long, value_name = "SHA256", required_unless_present = "local")]
+    pub ca_fingerprint: Option<String>,
+
+    /// Get an admin token with the certificate of this host's coordinator. The audit trail records it, and it never
+    /// counts as a second person. The login's default name is this-host
+    #[arg(long, conflicts_with_all = ["ca_fingerprint", "token_file", "sso"])]
+    pub local: bool,
+
+    /// With --local: the coordinator's directory [default: HOME/coordinator, else /var/lib/tresor/coordinator]
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, requires = "local")]
+    pub data: Option<PathBuf>,
 
     /// Read the token from this file's first line [env: TRESOR_TOKEN_FILE] [default: ask]
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]

@@ -75,7 +75,7 @@ pub struct NotifyAddArgs {
     #[arg(long, value_name = "WHEN")]
     pub digest: Option<String>,
 
-    /// The time zone of the summary, by its IANA name: Europe/Berlin [default: the coordinator's]
+    /// The time zone of the summary, by its IANA name: Europe/Berlin [default: the cluster's]
     #[arg(long, value_name = "ZONE", requires = "digest")]
     pub zone: Option<String>,
 

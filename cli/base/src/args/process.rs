@@ -66,7 +66,7 @@ pub struct CoordinatorStartArgs {
     #[arg(long)]
     pub item_metrics: bool,
 
-    /// The time zone for policies that name none
+    /// The time zone for policies that name none, until `tresor cluster zone` sets one
     #[arg(long, value_name = "ZONE", default_value = "UTC")]
     pub zone: String,
 

@@ -87,6 +87,10 @@ pub struct SetupArgs {
     #[arg(long, help_heading = RIGHTS)]
     pub restore_devices: bool,
 
+    /// Use images on NFS under the id of their owner. A restore directory on NFS implies this
+    #[arg(long, help_heading = RIGHTS)]
+    pub nfs: bool,
+
     /// Allow no restores on this host, and withdraw the rights for them
     #[arg(long, conflicts_with_all = ["restore_dirs", "restore_devices"], help_heading = RIGHTS)]
     pub no_restores: bool,

@@ -7,8 +7,10 @@ use tonic::Streaming;
 use tresor_proto::encoded::{Bytes, EncodedCall};
 use tresor_proto::input_limits::protobuf::decode;
 use tresor_proto::v1;
+use tresor_proto::v1::root_login_client::RootLoginClient;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::random_bytes;
+use zeroize::Zeroizing;
 
 use super::retry_budget::RetryBudget;
 use super::{ANSWER_MAX, Cluster, ClusterError, Refusal};
@@ -68,6 +70,16 @@ impl Cluster {
     async fn unary(&self, call: EncodedCall, is_slow: bool) -> Result<Bytes, ClusterError> {
         let send = || call.send(self.channel().clone(), self.way.bearer(), ANSWER_MAX);
         self.repeat(self.call_budget(is_slow), send).await
+    }
+
+    /// An admin token for root on the coordinator whose certificate this client has.
+    pub async fn root_token(&self) -> Result<Zeroizing<String>, ClusterError> {
+        let request = v1::RootTokenRequest {
+            idempotency_key: random_bytes::<16>().to_vec().into(),
+        };
+        let call = async || RootLoginClient::new(self.line()).issue(request.clone()).await;
+        let issued = Box::pin(self.repeat(self.patience(), call)).await?;
+        Ok(Zeroizing::new(issued.token))
     }
 
     /// An item of a vault. None if the cluster does not know it.

@@ -1,7 +1,7 @@
 //! Connects to a cluster: over a local node's Unix socket, or by TLS to coordinators. TLS trusts only the cluster's CA, and requests carry a token.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -9,10 +9,12 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::service::Interceptor;
 use tonic::transport::Channel;
-use tresor_proto::tls::{self, CaCertificate, ConnectError, Connector, Fingerprint, Trust};
+use tresor_proto::tls::{
+    self, CaCertificate, ConnectError, Connector, Fingerprint, NothingRevoked, SharedIdentity, Trust,
+};
 use tresor_proto::token::ApiToken;
 use tresor_proto::trace;
-use tresor_vocabulary::address::Address;
+use tresor_vocabulary::address::{ADDRESSES_MAX, Address};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{hex, unhex};
 
@@ -41,7 +43,9 @@ pub(super) enum ClusterTransport {
         /// The coordinators' addresses, and the CA to trust.
         connector: Connector,
         /// The addresses as the user gave them.
-        addresses: Vec<String>,
+        given: Vec<String>,
+        /// The addresses that the cluster has last reported.
+        learned: Mutex<Vec<String>>,
         /// `None` for a team console, whose calls each carry the signed-in user's token.
         token: Option<ApiToken>,
     },
@@ -83,19 +87,45 @@ impl ClusterTransport {
         }
     }
 
-    /// Switches to the leader if its address is known, else to another coordinator.
-    pub(super) fn turn(&self, leader: &str) {
-        let Self::Members {
-            connector, addresses, ..
-        } = self
-        else {
+    /// The addresses of all known coordinators.
+    fn addresses(&self) -> Vec<String> {
+        let Self::Members { given, learned, .. } = self else {
+            return Vec::new();
+        };
+        let learned = learned.lock().unwrap_or_else(PoisonError::into_inner);
+        let further = learned.iter().filter(|address| !given.contains(address));
+        given.iter().chain(further).cloned().collect()
+    }
+
+    /// Tries these coordinators, too, from now on. The connected one stays the first choice.
+    pub(super) fn learn(&self, coordinators: &[Address]) {
+        let Self::Members { connector, learned, .. } = self else {
             return;
         };
+        let new = Vec::from_iter(coordinators.iter().map(Address::to_string));
+        let old = std::mem::replace(
+            &mut *learned.lock().unwrap_or_else(PoisonError::into_inner),
+            new.clone(),
+        );
+        if let Some(connected) = connector.connected_to().filter(|_| old != new) {
+            self.turn(&connected);
+        }
+    }
+
+    /// Switches to the leader if its address is known, else to another coordinator.
+    pub(super) fn turn(&self, leader: &str) {
+        let Self::Members { connector, .. } = self else {
+            return;
+        };
+        let addresses = self.addresses();
         let known = leader.parse::<Address>().is_ok();
         let others = addresses.iter().filter(|address| *address != leader).cloned();
         // An address from the cluster gets no more trust than a configured one: TLS still checks the certificate.
         let turned = known && {
-            let all: Vec<String> = std::iter::once(leader.to_owned()).chain(others).collect();
+            let all: Vec<String> = std::iter::once(leader.to_owned())
+                .chain(others)
+                .take(ADDRESSES_MAX)
+                .collect();
             connector.set_addresses(all).is_ok()
         };
         if !turned {
@@ -105,9 +135,7 @@ impl ClusterTransport {
 
     /// Names the coordinators whose port takes no connection, as the end of a message. Without a quorum, no coordinator can tell this.
     pub(super) async fn down(&self) -> String {
-        let Self::Members { addresses, .. } = self else {
-            return String::new();
-        };
+        let addresses = self.addresses();
         let probes = addresses.iter().map(|address| async move {
             let connected = timeout(Duration::from_secs(1), tokio::net::TcpStream::connect(address)).await;
             (!matches!(connected, Ok(Ok(_)))).then_some(address.as_str())
@@ -132,12 +160,12 @@ impl ClusterTransport {
 
     /// The error for a call that failed because an untrusted server answered at this address.
     pub(super) fn untrusted(&self, status: &Status) -> Option<ClusterError> {
-        let Self::Members { addresses, .. } = self else {
+        let Self::Members { given, .. } = self else {
             return None;
         };
         let refusal = tls::refusal(status)?;
         Some(ClusterError::Untrusted {
-            address: addresses.join(","),
+            address: given.join(","),
             why: refusal.to_string(),
         })
     }
@@ -221,6 +249,27 @@ impl Cluster {
         Self::members(&kept.name, &met, &kept.tried(), Some(&kept.token), patience, screen)
     }
 
+    /// A client with a coordinator's certificate, which may only ask for [`Self::root_token`].
+    pub fn as_coordinator(
+        addresses: &[Address],
+        identity: SharedIdentity,
+        patience: Duration,
+        screen: &Screen,
+    ) -> Result<Self, ClusterError> {
+        let (name, own) = (list(addresses), identity.current());
+        let given = Vec::from_iter(addresses.iter().map(Address::to_string));
+        let trust = Trust::any_coordinator(own.ca().clone(), own.name().cluster);
+        let connector = Connector::with_identity(given.clone(), trust, identity, Arc::new(NothingRevoked))
+            .map_err(|error| of_connect(&error, &name))?;
+        let way = ClusterTransport::Members {
+            connector,
+            given,
+            learned: Mutex::default(),
+            token: None,
+        };
+        Ok(Self::new(name, way, patience, screen))
+    }
+
     /// A client for a cluster whose CA and id are known. Only a console can use it without a token.
     pub fn members(
         name: &str,
@@ -241,7 +290,8 @@ impl Cluster {
             .map_err(|error| damaged(format!("cannot be used: {}", chain(&error))))?;
         let way = ClusterTransport::Members {
             connector,
-            addresses,
+            given: addresses,
+            learned: Mutex::default(),
             token: token.cloned(),
         };
         Ok(Self::new(name.to_owned(), way, patience, screen))

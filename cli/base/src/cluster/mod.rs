@@ -21,9 +21,11 @@ use tokio::time::timeout;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
+use tresor_proto::encoded::EncodedCall;
+use tresor_proto::members;
 use tresor_proto::token::ApiToken;
-use tresor_proto::v1::WhoAmIRequest;
 use tresor_proto::v1::admin_client::AdminClient;
+use tresor_proto::v1::{Empty, WhoAmIRequest};
 use tresor_vocabulary::address::{ADDRESSES_MAX, Address};
 
 use crate::screen::Screen;
@@ -37,6 +39,8 @@ pub use saved_login::{SavedLogin, parse_token};
 
 /// The timeout of the optional refresh of coordinator addresses.
 const LOOK_TIME: Duration = Duration::from_secs(3);
+/// The timeout of a health check. A new connection may first wait for hosts that are off.
+const HEALTH_TIME: Duration = Duration::from_secs(15);
 /// The largest response has the changes of the largest configuration.
 const ANSWER_MAX: usize = 512 << 20;
 
@@ -58,18 +62,19 @@ struct AddressUpdater {
     /// The saved addresses are more than a day old.
     is_old: bool,
     has_looked: AtomicBool,
+    /// The addresses that this process has saved.
+    saved: Mutex<Vec<Address>>,
 }
 
 impl AddressUpdater {
-    fn take(&self, coordinators: &[String], connected: Option<Address>) {
+    fn take(&self, addresses: &[Address]) {
         self.has_looked.store(true, Ordering::Relaxed);
-        let Some(addresses) = nearest_first(coordinators, connected) else {
-            return;
-        };
-        if addresses == self.login.addresses && !self.is_old {
+        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        if *saved == addresses || saved.is_empty() && addresses == self.login.addresses && !self.is_old {
             return;
         }
-        if let Err(error) = self.login.refresh(&self.home, &addresses) {
+        *saved = addresses.to_vec();
+        if let Err(error) = self.login.refresh(&self.home, addresses) {
             tracing::warn!(
                 error = error.chain(),
                 "could not save the new addresses of the coordinators"
@@ -115,6 +120,7 @@ impl Cluster {
             home: home.to_owned(),
             login,
             has_looked: AtomicBool::new(false),
+            saved: Mutex::default(),
         };
         Self {
             keeper: Some(keeper),
@@ -127,15 +133,34 @@ impl Cluster {
         nearest_first(coordinators, self.way.connected_to())
     }
 
-    /// Updates the saved login with the coordinator addresses of a response, if it has any.
-    pub fn hear_of<'a>(&self, coordinators: impl IntoIterator<Item = &'a str>) {
+    /// Updates this client and its saved login with the coordinator addresses of a response, if it has any.
+    pub fn hear_of<'a>(&self, coordinators: impl IntoIterator<Item = &'a str>) -> Option<Vec<Address>> {
+        let addresses = self.nearest_first(&Vec::from_iter(coordinators.into_iter().map(str::to_owned)))?;
+        self.way.learn(&addresses);
         if let Some(keeper) = &self.keeper {
-            let coordinators: Vec<String> = coordinators.into_iter().map(str::to_owned).collect();
-            keeper.take(&coordinators, self.way.connected_to());
+            keeper.take(&addresses);
         }
+        Some(addresses)
+    }
+
+    fn hear_from<T>(&self, response: &Response<T>) -> Option<Vec<Address>> {
+        let list = response.metadata().get(members::HEADER)?.to_str().ok()?;
+        self.hear_of(list.split(','))
+    }
+
+    /// Asks for the addresses of all coordinators, without a token. Switches to another coordinator if this one does not answer.
+    pub async fn refresh_members(&self) -> Option<Vec<Address>> {
+        let call = EncodedCall::new(members::HEALTH_CHECK, &Empty {});
+        let answer = timeout(HEALTH_TIME, call.send(self.line(), self.way.bearer(), ANSWER_MAX)).await;
+        if let Ok(Ok(response)) = answer {
+            return self.hear_from(&response);
+        }
+        self.turn("");
+        None
     }
 
     /// Refreshes the addresses if the first coordinator did not answer, or if they are a day old. This is optional, so the timeout is short.
+    /// Only coordinators of earlier versions need this call, because their responses name no members.
     async fn look_for_coordinators(&self) {
         let Some(keeper) = &self.keeper else { return };
         let to = self.way.connected_to();
@@ -147,7 +172,7 @@ impl Cluster {
         let mut client = self.client();
         let answer = timeout(LOOK_TIME, client.who_am_i(WhoAmIRequest {})).await;
         if let Ok(Ok(answer)) = answer {
-            keeper.take(&answer.into_inner().coordinators, self.way.connected_to());
+            self.hear_of(answer.get_ref().coordinators.iter().map(String::as_str));
         }
     }
 
@@ -202,6 +227,7 @@ impl Cluster {
         loop {
             let refusal = match timeout(patience.of_one_try(), call()).await {
                 Ok(Ok(answer)) => {
+                    self.hear_from(&answer);
                     self.look_for_coordinators().await;
                     return Ok(answer.into_inner());
                 }

@@ -300,6 +300,9 @@ impl Stores for StoreTables {
             if config.create_root {
                 let checked = path_guard::check(&directory, Write::Store);
                 checked.map_err(|refusal| BackendError::Configuration(url.to_owned(), refusal.to_string()))?;
+            } else if path_guard::check_mounted(&directory).is_err() {
+                // An open store keeps its directory, so it would never see the late mount.
+                return Err(BackendError::NoFolder(url.to_owned()));
             }
             path_guard::protect_store(&directory);
         }

@@ -18,6 +18,7 @@ use crate::disk_location::{check_absolute, name_formats, parse_place, parse_plac
 use crate::disks::{NamedDisk, why_no_disk};
 use crate::hosts::{settle_disks, settle_path};
 use crate::machine;
+use crate::output::RUN_SCHEDULES;
 
 /// Validates the arguments for a new home, which has no items yet.
 pub fn check(args: &ItemProtectArgs) -> Result<(), CliError> {
@@ -76,9 +77,8 @@ pub(super) async fn run(app: &App, args: ItemProtectArgs) -> Result<Answer, CliE
     }
     let item = ItemOutput::from(item);
     if item.due().is_some() && app.is_node_brief() {
-        app.screen.say(
-            "warning: nothing runs this schedule; keep `tresor node start` running, or start the backups from cron",
-        );
+        app.screen
+            .say(&format!("warning: nothing runs this schedule; {RUN_SCHEDULES}"));
     }
     Ok(app.screen.answer(&item, || text(&item)))
 }

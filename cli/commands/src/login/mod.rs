@@ -35,8 +35,8 @@ struct LoggedIn {
 /// Verifies the token against the cluster, then saves the login.
 pub async fn login(app: &App, args: LoginArgs) -> Result<Answer, CliError> {
     let usage = |why: String| CliError::usage(why);
-    let addresses = parse_addresses(&args.addresses).map_err(usage)?;
-    let pinned = parse_fingerprint(&args.ca_fingerprint)?;
+    let addresses = parse_addresses(args.addresses.as_deref().unwrap_or_default()).map_err(usage)?;
+    let pinned = parse_fingerprint(args.ca_fingerprint.as_deref().unwrap_or_default())?;
     if let Some(name) = &args.name {
         check_cluster_name(name).map_err(usage)?;
     }
@@ -53,7 +53,7 @@ pub async fn login(app: &App, args: LoginArgs) -> Result<Answer, CliError> {
     } else {
         token(app, &args)?
     };
-    let mut kept = SavedLogin {
+    let kept = SavedLogin {
         name: args.name.clone().unwrap_or_else(|| list(&addresses)),
         cluster: met.cluster,
         addresses: addresses.clone(),
@@ -61,9 +61,16 @@ pub async fn login(app: &App, args: LoginArgs) -> Result<Answer, CliError> {
         ca: met.ca,
         token,
     };
-    let cluster = Cluster::kept(&kept, patience, &app.screen)?;
+    Box::pin(verify_and_save(app, kept, args.name.is_some())).await
+}
+
+/// Saves a login if the cluster accepts its token. Unless it `is_named`, it gets the name of its cluster.
+pub async fn verify_and_save(app: &App, mut kept: SavedLogin, is_named: bool) -> Result<Answer, CliError> {
+    let given = list(&kept.given);
+    let doing = || format!("could not log in to {given}");
+    let cluster = Cluster::kept(&kept, app.settings.cluster_patience.value, &app.screen)?;
     let me = cluster.who_am_i(WhoAmIRequest {}).await.doing(doing)?;
-    if args.name.is_none() {
+    if !is_named {
         kept.name = name(&me, &kept.cluster);
     }
     // The cluster may know more addresses than the user typed.
@@ -83,9 +90,9 @@ pub async fn login(app: &App, args: LoginArgs) -> Result<Answer, CliError> {
     Ok(app.screen.answer(&shown, || text(&shown)))
 }
 
-/// Parses a fingerprint, also in the colon-separated form that some programs print.
+/// Parses a fingerprint, also in the colon-separated form that some programs print. That of a Kubernetes Secret ends with a newline.
 pub fn parse_fingerprint(text: &str) -> Result<Fingerprint, CliError> {
-    let digits: String = text.chars().filter(|c| *c != ':').collect();
+    let digits: String = text.trim().chars().filter(|c| *c != ':').collect();
     digits.to_ascii_lowercase().parse().map_err(|_| {
         CliError::usage(String::from(
             "--ca-fingerprint: write the 64 hexadecimal digits that `tresor cluster init` printed",
@@ -177,7 +184,7 @@ mod tests {
     fn a_fingerprint_is_understood_as_it_is_printed_anywhere() {
         let plain = "ab".repeat(32);
         let colons = vec!["AB"; 32].join(":");
-        for text in [&plain, &colons] {
+        for text in [&plain, &colons, &format!("{plain}\n")] {
             assert_eq!(parse_fingerprint(text).ok().map(|f| f.0), Some([0xab; 32]), "{text}");
         }
         for text in ["", "ab", &"g0".repeat(32), &"ab".repeat(33)] {

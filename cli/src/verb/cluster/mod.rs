@@ -11,7 +11,7 @@ use tresor_cli_base::args::{ApiTokenVerb, ClusterVerb, JoinTokenVerb, YesArgs};
 use tresor_cli_base::confirm::confirm;
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
-use tresor_proto::v1::{ConfirmClockRequest, ConfirmKeyCopyRequest, ListCoordinatorsRequest};
+use tresor_proto::v1::{ConfirmClockRequest, ConfirmKeyCopyRequest, ListCoordinatorsRequest, WhoAmIRequest};
 
 use crate::verb::coordinator::{self, CoordinatorOutput};
 
@@ -28,11 +28,30 @@ pub(crate) async fn run(app: &App, verb: ClusterVerb) -> Result<Answer, CliError
         ClusterVerb::SignIn(verb) => Box::pin(super::sign_in::run(app, verb)).await,
         ClusterVerb::ConfirmClock(args) => confirm_clock(app, &args).await,
         ClusterVerb::ConfirmKey => confirm_key(app).await,
+        ClusterVerb::Zone { zone: new } => zone(app, new).await,
         ClusterVerb::Backup(args) => Box::pin(backup::run(app, &args)).await,
         ClusterVerb::Restore(args) => Box::pin(restore::restore(app, args)).await,
         ClusterVerb::Recover(args) => Box::pin(restore::recover(app, args)).await,
         ClusterVerb::VaultKey(args) => Box::pin(restore::vault_key(app, &args)).await,
     }
+}
+
+async fn zone(app: &App, new: Option<String>) -> Result<Answer, CliError> {
+    let cluster = app.need_cluster("cluster zone")?;
+    if let Some(new) = new {
+        let set = cluster.set_zone(&new).await;
+        set.doing(|| String::from("could not set the time zone"))?;
+        app.screen.note("existing schedules keep their time zone");
+    }
+    let me = cluster.who_am_i(WhoAmIRequest {}).await;
+    let zone = me.doing(|| String::from("could not get the time zone"))?.zone;
+    if zone.is_empty() {
+        return Err(CliError::usage_hint(
+            "this cluster does not report its time zone",
+            "upgrade its coordinators",
+        ));
+    }
+    Ok(app.screen.answer(&json!({"zone": zone}), || zone.clone()))
 }
 
 async fn confirm_key(app: &App) -> Result<Answer, CliError> {

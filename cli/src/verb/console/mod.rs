@@ -1,6 +1,7 @@
 //! `tresor console`. This module connects it with a cluster, or with the node of this home.
 
 mod files;
+mod members;
 
 use std::future::pending;
 use std::io;
@@ -30,6 +31,7 @@ use tresor_worker::home::host_name;
 use super::login::parse_fingerprint;
 use super::{bootstrap, first_vault};
 use files::HomeFiles;
+use members::SavedMembers;
 
 /// The default listen address.
 const HERE: &str = "127.0.0.1:7424";
@@ -139,9 +141,9 @@ fn door(args: &ConsoleArgs, cluster: &Cluster) -> Result<Door, CliError> {
     }
 }
 
-async fn cluster_of(app: &App, args: &ConsoleArgs) -> Result<Cluster, CliError> {
+async fn cluster_of(app: &App, args: &ConsoleArgs) -> Result<(Cluster, Option<SavedMembers>), CliError> {
     let Some(fingerprint) = &args.ca_fingerprint else {
-        return app.need_cluster("console");
+        return Ok((app.need_cluster("console")?, None));
     };
     let Target::Members(addresses) = &app.settings.cluster.value else {
         return Err(CliError::usage_hint(
@@ -150,13 +152,16 @@ async fn cluster_of(app: &App, args: &ConsoleArgs) -> Result<Cluster, CliError> 
         ));
     };
     let patience = app.settings.cluster_patience.value;
-    let met = meet(addresses, parse_fingerprint(fingerprint)?, patience, &app.screen).await?;
-    let name = list(addresses);
-    Ok(Cluster::members(&name, &met, addresses, None, patience, &app.screen)?)
+    let pinned = parse_fingerprint(fingerprint)?;
+    let saved = SavedMembers::of(app, pinned);
+    let known = saved.after(addresses);
+    let met = meet(&known, pinned, patience, &app.screen).await?;
+    let cluster = Cluster::members(&list(addresses), &met, &known, None, patience, &app.screen)?;
+    Ok((cluster, Some(saved)))
 }
 
 pub(crate) async fn run(app: &App, args: ConsoleArgs) -> Result<Answer, CliError> {
-    let cluster = Box::pin(cluster_of(app, &args)).await?;
+    let (cluster, saved_members) = Box::pin(cluster_of(app, &args)).await?;
     let door = door(&args, &cluster)?;
     let certificate = match (args.certificate.clone(), args.key.clone()) {
         (Some(chain), Some(key)) => {
@@ -204,6 +209,7 @@ pub(crate) async fn run(app: &App, args: ConsoleArgs) -> Result<Answer, CliError
     };
     let mut adopting = pin!(adopting);
     let mut reading = pin!(reading);
+    let mut following = Box::pin(members::follow(&line.cluster, saved_members));
     let console = Console {
         upstream: Arc::clone(&line) as Arc<dyn Upstream>,
         door,
@@ -229,6 +235,7 @@ pub(crate) async fn run(app: &App, args: ConsoleArgs) -> Result<Answer, CliError
                 false
             }
             () = &mut reading => false,
+            () = &mut following => false,
             () = line.lost.notified() => true,
             () = sleep(LOOK) => false,
         };

@@ -161,6 +161,7 @@ impl Installer<'_> {
         let logged_in = finish(command.arg("--token-file").arg(&token));
         remove(&token)?;
         logged_in?;
+        finish(this_program(home)?.args(["--cluster", &new.cluster, "cluster", "zone", &self.zone()]))?;
         match is_new_home {
             true => write(&settings, &format!("cluster = \"{}\"\n", new.cluster), 0o600)?,
             false => self.app.screen.note(&format!(
@@ -169,6 +170,12 @@ impl Installer<'_> {
             )),
         }
         remove(BOOTSTRAP_OUTPUT.as_ref())
+    }
+
+    /// The time zone of a new cluster: that of the coordinator's options, or else this host's.
+    fn zone(&self) -> String {
+        let of_host = || jiff::tz::TimeZone::system().iana_name().unwrap_or("UTC").to_owned();
+        plan::option(self.system, Unit::Coordinator, "--zone").unwrap_or_else(of_host)
     }
 
     fn join_token(&self, unit: Unit) -> Result<Zeroizing<String>, CliError> {

@@ -50,6 +50,9 @@ pub(super) struct Choices {
     pub store_dirs: BTreeSet<PathBuf>,
     pub restore_dirs: BTreeSet<PathBuf>,
     pub restore_devices: bool,
+    /// Earlier versions refuse an unknown key, so it is written only if set.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub nfs: bool,
     pub scratch_dir: Option<PathBuf>,
     pub libvirt_hook: bool,
     pub console_listen: Option<SocketAddr>,
@@ -102,6 +105,7 @@ impl Choices {
             (self.restore_dirs, self.restore_devices) = (BTreeSet::new(), false);
         }
         self.scratch_dir = args.scratch_dir.clone().or(self.scratch_dir);
+        self.nfs |= args.nfs;
         self.libvirt_hook |= args.libvirt_hook;
         self.console_listen = args.listen.or(self.console_listen);
         if let Some((certificate, key)) = args.certificate.clone().zip(args.key.clone()) {
@@ -124,6 +128,8 @@ impl Choices {
             "a standalone host belongs to no cluster, so its only other role can be hypervisor"
         } else if self.job_unit().is_none() && (self.restores() || !self.store_dirs.is_empty()) {
             "directories for stores and restores need the role worker, hypervisor or standalone"
+        } else if self.job_unit().is_none() && self.nfs {
+            "--nfs needs the role worker, hypervisor or standalone"
         } else if !self.has(HostRole::Hypervisor) && (self.libvirt_hook || self.scratch_dir.is_some()) {
             "--libvirt-hook and --scratch-dir need the role hypervisor"
         } else if self.has(HostRole::Console) && self.console_tls.is_none() {
@@ -232,6 +238,11 @@ impl Choices {
         if self.restore_devices {
             rights.push(String::from(
                 "write to all device-mapper devices, and inspect every process",
+            ));
+        }
+        if self.nfs {
+            rights.push(String::from(
+                "take the id of any user, for images on NFS, which equals root on this host",
             ));
         }
         let own = self.store_dirs.iter().chain(&self.scratch_dir);

@@ -36,15 +36,19 @@ pub(super) fn for_jobs(choices: &Choices, unit: Unit, qemu_group: Option<&str>) 
         service.push(String::from("SystemCallFilter=@chown"));
         service.extend(choices.restore_targets().iter().map(writable));
     }
+    if choices.nfs && unit != Unit::Guard {
+        service.extend(capabilities(
+            "CAP_SETUID CAP_SETGID CAP_KILL CAP_SYS_PTRACE CAP_DAC_READ_SEARCH",
+        ));
+        service.push(String::from("SystemCallFilter=@setuid"));
+    }
     if !unit.is_socket() {
         if choices.restore_devices {
             service.extend(capabilities("CAP_SYS_PTRACE"));
             service.push(String::from("DeviceAllow=block-device-mapper rw"));
         }
-        for store in &choices.store_dirs {
-            unit_lines.push(format!("RequiresMountsFor={}", store.display()));
-            service.push(writable(store));
-        }
+        // The unit does not require their mounts, because systemd never retries a failed dependency.
+        service.extend(choices.store_dirs.iter().map(writable));
     }
     (!service.is_empty()).then(|| render(&unit_lines, &service))
 }

@@ -4,13 +4,17 @@
 //! choices ▸ plan (pure, with drop_ins) ▸ apply        system is the real host behind the plan's port
 //! ```
 //! Both commands compute the same plan. `setup` applies its steps, and `doctor` reports each as a fault.
+//! On such a host, `redirect` points other commands to its service.
 
 mod apply;
 mod choices;
 pub(super) mod coordinator_checks;
+mod default_target;
 pub(super) mod doctor;
 mod drop_ins;
 mod plan;
+pub(crate) mod redirect;
+pub(crate) mod root_login;
 pub(super) mod setup;
 mod step;
 mod system;

@@ -26,6 +26,8 @@ pub(super) trait Host {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DirectoryState {
     Missing,
+    /// It is below a mount point with nothing mounted, so nothing may be created there.
+    Unmounted,
     /// It is empty and belongs to root, like a new file system.
     Unused,
     /// Its owner is never changed, because another host or program may rely on it.
@@ -120,8 +122,11 @@ pub(super) fn check_port(host: &dyn Host, steps: &[Step], address: &str) -> Resu
 }
 
 /// The value of an option in a unit's environment file.
-fn option(host: &dyn Host, unit: Unit, name: &str) -> Option<String> {
-    let text = host.read(&unit.environment_file())?;
+pub(super) fn option(host: &dyn Host, unit: Unit, name: &str) -> Option<String> {
+    option_in(&host.read(&unit.environment_file())?, name)
+}
+
+pub(super) fn option_in(text: &str, name: &str) -> Option<String> {
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     let words = lines
         .flat_map(|line| line.split([' ', '=', '"', '\'']))
@@ -167,7 +172,7 @@ fn directories(choices: &Choices, host: &dyn Host) -> Vec<Step> {
         .filter(|(path, purpose)| match host.directory(path) {
             DirectoryState::Missing => true,
             DirectoryState::Unused => *purpose != Purpose::Restores,
-            DirectoryState::InUse => false,
+            DirectoryState::InUse | DirectoryState::Unmounted => false,
         });
     due.map(|(path, purpose)| Step::Directory(path, purpose)).collect()
 }

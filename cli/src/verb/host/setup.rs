@@ -15,6 +15,7 @@ use tresor_cli_base::exit::Code;
 use tresor_cli_base::screen::Answer;
 use tresor_proto::token::JoinToken;
 use tresor_worker::home::host_name;
+use tresor_worker::nfs;
 use zeroize::Zeroizing;
 
 use super::apply::{self, Installer};
@@ -49,7 +50,8 @@ pub(crate) async fn run(app: &App, args: SetupArgs) -> Result<Answer, CliError> 
         .clone()
         .unwrap_or_else(|| format!("{}:{PORT}", host_name()));
     check_word(&name).and(check_word(&address))?;
-    let choices = plan::recorded(&system)?.unwrap_or_default().with(&args, &address)?;
+    let mut choices = plan::recorded(&system)?.unwrap_or_default().with(&args, &address)?;
+    choices.nfs |= choices.restore_dirs.iter().any(|directory| nfs::is_on_nfs(directory));
     let bootstrap = args.init.as_ref().map_or(Bootstrap::Never, |_| Bootstrap::Asked);
     plan::check(&choices, &system, bootstrap)?;
     let units = match args.only {
@@ -218,6 +220,7 @@ fn plan_text(output: &SetupOutput) -> String {
 }
 
 fn advice(output: &SetupOutput, steps: &[Step]) -> String {
+    let joins = steps.iter().any(|step| matches!(step, Step::Join(_)));
     if steps.contains(&Step::LogIn) {
         format!(
             "\n\nThe cluster's CA fingerprint is {}.\n\
@@ -226,10 +229,14 @@ fn advice(output: &SetupOutput, steps: &[Step]) -> String {
              Next: `tresor vault create main --store URL`",
             output.ca_fingerprint.as_deref().unwrap_or_default()
         )
-    } else if steps.iter().any(|step| matches!(step, Step::Join(_))) {
+    } else if joins && output.roles.contains(&HostRole::Coordinator) {
+        String::from("\n\nThis host has joined. Root can manage the cluster from here; try `tresor cluster status`.")
+    } else if joins {
         String::from("\n\nThis host has joined. To manage the cluster from here, too, run `tresor login`.")
     } else if steps.contains(&Step::Enable(Unit::Node)) {
-        format!("\n\nRun commands in the node's home, for example:\n  runuser -u {USER} -- tresor --home {HOME} status")
+        format!(
+            "\n\nRoot's commands now reach this node, unless root has a home of its own; then add --home {HOME}.\nNext: `tresor vault create main --store URL`"
+        )
     } else {
         String::new()
     }

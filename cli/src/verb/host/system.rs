@@ -9,6 +9,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tresor_cli_base::error::CliError;
 use tresor_proto::tls::Identity;
 use tresor_worker::live::FOLDERS;
+use tresor_worker::path_guard;
 
 use super::USER;
 use super::plan::{DirectoryState, Host};
@@ -94,6 +95,7 @@ impl Host for System {
                 .is_ok_and(|all| all.flatten().all(|entry| entry.file_name() == "lost+found"))
         };
         match path.metadata() {
+            _ if path_guard::check_mounted(path).is_err() => DirectoryState::Unmounted,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => DirectoryState::Missing,
             Ok(found) if !found.is_dir() => DirectoryState::Missing,
             // A directory that everybody may write, such as /var/tmp, needs no other owner.

@@ -12,6 +12,7 @@ use tresor_cli_base::cluster::Cluster;
 use tresor_cli_base::embedded;
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
+use tresor_cli_commands::output::RUN_SCHEDULES;
 use tresor_proto::v1::{self, ListItemsRequest};
 use tresor_storage::keys::{KeyError, KeySlotKind, names_slot_kind};
 use tresor_storage::vault::create::open_header;
@@ -129,6 +130,12 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
         known_items = items
             .doing(|| String::from("could not list the items of the node"))?
             .rows;
+    }
+    // This is no warning, because a home that cron drives is sound.
+    if app.is_node_brief() && known_items.iter().any(|item| !item.next_due.is_empty()) {
+        app.screen.note(&format!(
+            "note: nothing runs the schedules of this home; {RUN_SCHEDULES}"
+        ));
     }
     let policies: BTreeMap<String, String> = known_items
         .iter()

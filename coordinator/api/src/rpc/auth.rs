@@ -556,10 +556,14 @@ fn good(row: &Token, now: Time) -> Result<String, &'static str> {
         return Err("it is a join token, which only lets hosts join");
     };
     if row.revoked {
-        return Err("it was revoked; ask an administrator for another one");
+        return Err(
+            "it was revoked; ask an administrator for another one, or run `tresor login --local` as root on a coordinator",
+        );
     }
     if !row.is_good(now) {
-        return Err("it has expired; ask an administrator for another one");
+        return Err(
+            "it has expired; ask an administrator for another one, or run `tresor login --local` as root on a coordinator",
+        );
     }
     Ok(role.clone())
 }

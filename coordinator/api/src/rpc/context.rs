@@ -40,7 +40,7 @@ pub struct Services {
     pub presence: Arc<Mutex<Presence>>,
     pub clock: Arc<dyn Clock>,
     pub key: Arc<ClusterKey>,
-    /// The IANA name of the default time zone for policies.
+    /// The IANA name of the time zone that applies until the cluster has one.
     pub zone: Arc<str>,
     plans: Arc<Mutex<Plans>>,
     /// Held from choosing a job for a worker until the log has the lease. Otherwise a thousand workers that wake
@@ -101,6 +101,12 @@ impl Services {
     /// The approximate current time on the cluster's clock.
     pub fn now(&self, state: &State) -> Time {
         self.clock.now(state)
+    }
+
+    /// The time zone of new schedules that name none.
+    pub(crate) fn cluster_zone(&self) -> String {
+        self.handle
+            .read(|state| state.default_zone(None, &self.zone).to_owned())
     }
 
     /// Locks the presence table.

@@ -8,15 +8,16 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::{Layer, Service, ServiceExt as _};
 use tracing::Instrument as _;
 use tresor_coordinator_node::node::{Handle, Leadership};
+use tresor_coordinator_view::convert;
 use tresor_proto::tls::{PeerInfo, SharedIdentity};
-use tresor_proto::trace;
+use tresor_proto::{members, trace};
 use tresor_vocabulary::ids::MemberId;
 
 use super::auth::{self, Auth, AuthRejection, Identity, RemovedNodes, refusal};
@@ -36,6 +37,7 @@ const AWAY_STEP: Duration = Duration::from_millis(10);
 const AWAY_SPREAD: u32 = 16;
 /// A joining node's token is in the request body, so the gate counts its failures from the response.
 const JOIN: &str = "/tresor.v1.Join/Join";
+const ADMIN: &str = "/tresor.v1.Admin/";
 /// Calls between coordinators last as long as their connection.
 const PEER: &str = "/tresor.v1.Peer/";
 
@@ -79,7 +81,7 @@ impl Gate {
         let Some(peer) = request.extensions().get::<PeerInfo>().cloned() else {
             return refusal(Code::Internal, "bug", "the call has no sender", "", "").into_http();
         };
-        let response = match self.admit(path, access, &peer, &mut request).await {
+        let mut response = match self.admit(path, access, &peer, &mut request).await {
             Ok((identity, was_forwarded)) => {
                 let is_undecided = identity == Identity::Undecided;
                 let response = self.serve(path, identity, was_forwarded, request, inner).await;
@@ -95,8 +97,19 @@ impl Gate {
                 refused.status.into_http()
             }
         };
-        self.metrics.request(path, code(&response));
+        let code = code(&response);
+        if code == Code::Ok && (path.starts_with(ADMIN) || path == members::HEALTH_CHECK) {
+            self.name_members(&mut response);
+        }
+        self.metrics.request(path, code);
         response
+    }
+
+    /// A forwarded response keeps the leader's list, because this member's may be older.
+    fn name_members(&self, response: &mut Response<Body>) {
+        if let Ok(list) = HeaderValue::from_str(&self.handle.read(convert::coordinators).join(",")) {
+            response.headers_mut().entry(members::HEADER).or_insert(list);
+        }
     }
 
     /// Authenticates the call, and stores the caller in the request's extensions. Also returns whether the call was forwarded.

@@ -122,9 +122,14 @@ pub(crate) fn is_for_leader(path: &str) -> bool {
     if FOR_ALL.contains(&path) {
         return false;
     }
-    ["/tresor.v1.Admin/", "/tresor.v1.Agent/", "/tresor.v1.Join/"]
-        .iter()
-        .any(|service| path.starts_with(service))
+    [
+        "/tresor.v1.Admin/",
+        "/tresor.v1.Agent/",
+        "/tresor.v1.Join/",
+        "/tresor.v1.RootLogin/",
+    ]
+    .iter()
+    .any(|service| path.starts_with(service))
 }
 
 #[cfg(test)]
@@ -209,7 +214,12 @@ mod tests {
                     "StartSession",
                     "EndSession",
                 ];
-                let nodes = ["/tresor.v1.Peer/", "/tresor.v1.KeyCheck/", "/tresor.v1.Join/"];
+                let nodes = [
+                    "/tresor.v1.Peer/",
+                    "/tresor.v1.KeyCheck/",
+                    "/tresor.v1.RootLogin/",
+                    "/tresor.v1.Join/",
+                ];
                 if access.is_given_to(role) && !nodes.iter().any(|service| path.starts_with(service)) {
                     assert!(looks.iter().any(|verb| method.starts_with(verb)), "{role} {path}");
                 }

@@ -29,6 +29,7 @@ use tresor_proto::v1::agent_server::AgentServer;
 use tresor_proto::v1::join_server::JoinServer;
 use tresor_proto::v1::key_check_server::KeyCheckServer;
 use tresor_proto::v1::peer_server::{Peer, PeerServer};
+use tresor_proto::v1::root_login_server::RootLoginServer;
 use tresor_runtime::net::Listener;
 
 use super::admin::AdminService;
@@ -211,6 +212,7 @@ fn routes<P: Peer>(served: ServerParts<P>, stopping: &CancellationToken) -> Rout
                 .max_decoding_message_size(AGENT_BYTES_MAX)
                 .max_encoding_message_size(ANSWER_BYTES_MAX),
         )
+        .add_service(RootLoginServer::new(services.clone()).max_decoding_message_size(JOIN_BYTES_MAX))
         .add_service(KeyCheckServer::new(services.clone()).max_decoding_message_size(JOIN_BYTES_MAX))
         .add_service(
             JoinServer::new(JoinService::new(services, key))

@@ -111,7 +111,8 @@ fn entries_of_every_kind_are_encoded_as_they_were() {
                 CommandKind::SetPrices as u8,
                 CommandKind::MassRestore as u8,
                 CommandKind::SetTrust as u8,
-                CommandKind::SetConnection as u8
+                CommandKind::SetConnection as u8,
+                CommandKind::SetZone as u8
             ])
             .collect()
     );

@@ -21,7 +21,7 @@ const HARMLESS: &str = "AddChannel AddEphemeralWorker AddMember AddStandby AddVa
     DropGivenUp EndSweep EndVisit ExpireLease Fail Found GrantSlots KeepLog Lease LeaveOut \
     MassRestore MoveVault Note NoteCertificates NoteCopied NoteDeleted NoteHosts NoteSent NoteStore NoteTested \
     Observe RaiseVersion RecordDrill Register RemoveLimit RemovePolicy RemoveRule RemoveWorker \
-    ReportFindings RevokeToken SetItemDrills SetLimit SetPrices ShowPoint StartVisit StopExpiry Tell \
+    ReportFindings RevokeToken SetItemDrills SetLimit SetPrices SetZone ShowPoint StartVisit StopExpiry Tell \
     TurnClockBack";
 
 #[test]
@@ -62,6 +62,7 @@ fn every_command_is_marked_as_guarded_or_harmless() {
                         url: String::from("s3://bucket"),
                         connection: None,
                     },
+                    CommandKind::SetZone => Command::SetZone(String::from("Asia/Tokyo")),
                     _ => dice.command(*kind as u8),
                 },
             };

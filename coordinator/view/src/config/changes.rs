@@ -216,7 +216,7 @@ impl<'s> Planner<'s> {
     fn policy(&mut self, entry: v1::PolicySpec) -> Planned {
         self.once("policy", &entry.name)?;
         let (name, message) = (entry.name.clone(), Some(field_mask::explicit(entry)));
-        let mut spec = policy::read(message.as_ref(), self.zone)?;
+        let mut spec = policy::read(message.as_ref(), &policy::default_zone(self.state(), &name, self.zone))?;
         let known = self.state().policy_named(&name);
         let row = known.and_then(|id| self.state().policies().get(&id));
         row.iter()
@@ -442,10 +442,8 @@ impl<'s> Planner<'s> {
 
     fn limit(&mut self, entry: file::Limit) -> Planned {
         let (named, message) = (Some(entry.subject), Some(entry.rule));
-        let (subject, rule) = (
-            limits::subject(self.state(), named.as_ref())?,
-            limits::read_rule(message.as_ref(), self.zone)?,
-        );
+        let subject = limits::subject(self.state(), named.as_ref())?;
+        let rule = limits::read_rule_of(self.state(), &subject, message.as_ref(), self.zone)?;
         let name = self.limit_name(&subject, &rule.windows);
         self.once("limit", &name)?;
         let before = export::limit_rules(self.state()).find(|(of, old)| **of == subject && old.windows == rule.windows);
@@ -505,6 +503,12 @@ impl<'s> Planner<'s> {
                 }
             }
         });
+        // A changed channel is removed and added, so the request names the zone that its digest keeps.
+        let present = before.as_ref().map(|(row, _)| &*row.zone);
+        let zone = match zone.trim().is_empty() && !digest.trim().is_empty() {
+            true => self.state().default_zone(present, self.zone).to_owned(),
+            false => zone,
+        };
         let request = v1::AddChannelRequest {
             name: name.clone(),
             kind,

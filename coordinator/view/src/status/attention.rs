@@ -386,6 +386,10 @@ fn coordinators(seen: ClusterView<'_>, said: &mut Vec<String>) {
                 spare => format!("At most {spare} more may fail."),
             }
         ));
+    } else if seen.coordinators.len() == 2 {
+        said.push(String::from(
+            "The cluster has two coordinators, and stops working if either fails. Add a third one",
+        ));
     }
     for node in seen
         .coordinators

@@ -35,7 +35,7 @@ impl Services {
     pub(super) fn read_channel(&self, state: &State, message: &v1::AddChannelRequest) -> Answer<ChannelSpec> {
         let (target, mut secret) = read_target(message)?;
         secret.console = read_console(&message.console)?;
-        let digest = read_digest(message, &self.zone)?;
+        let digest = read_digest(message, state.default_zone(None, &self.zone))?;
         let on = read_causes(&message.on, digest.is_some())?;
         let secret = secret
             .wrap(&self.key)

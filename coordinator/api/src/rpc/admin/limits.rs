@@ -6,7 +6,7 @@ use tresor_coordinator_state::entry::IdempotencyKey;
 use tresor_coordinator_state::limits::{LimitRule, LimitSubject, check_rule};
 use tresor_coordinator_state::{State, Subject};
 use tresor_coordinator_view::fields;
-use tresor_coordinator_view::limits::{read_rule, read_windows, row, subject};
+use tresor_coordinator_view::limits::{read_rule, read_rule_of, read_windows, row, subject};
 use tresor_proto::v1;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::VaultId;
@@ -18,9 +18,9 @@ use crate::rpc::refused::{Answer, Refused};
 impl Services {
     pub(crate) async fn set_limit(&self, caller: &Caller, message: v1::SetLimitRequest) -> Answer<v1::LimitRow> {
         let key = fields::key(&message.idempotency_key)?;
-        let rule = read_rule(message.rule.as_ref(), &self.zone)?;
         self.change(caller, Kind::SetLimit, &key, |state| {
             let subject = subject(state, message.subject.as_ref())?;
+            let rule = read_rule_of(state, &subject, message.rule.as_ref(), &self.zone)?;
             Ok(Command::SetLimit { subject, rule })
         })
         .await?;
@@ -83,7 +83,7 @@ impl Services {
 
     /// Parses and validates a job's initial limit.
     pub(crate) fn read_limit(&self, limit: &v1::LimitRule) -> Answer<LimitRule> {
-        let rule = read_rule(Some(limit), &self.zone)?;
+        let rule = read_rule(Some(limit), &self.cluster_zone())?;
         check_rule(&rule)?;
         Ok(rule)
     }

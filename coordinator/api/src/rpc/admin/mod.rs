@@ -30,6 +30,7 @@ mod point_diff;
 mod points;
 mod policies;
 mod removal_checks;
+mod root_login;
 mod search;
 mod sign_ins;
 mod single_sign_on;
@@ -171,6 +172,7 @@ impl Services {
                 cluster_name: cluster.map(|cluster| cluster.name.clone()).unwrap_or_default(),
                 expires: time_text(expires),
                 coordinators: convert::coordinators(state),
+                zone: state.default_zone(None, &self.zone).to_owned(),
                 denied: permissions::denied(&caller.role, caller.scope.is_limited()),
                 scope: Some(tresor_coordinator_view::scope::message(
                     state,

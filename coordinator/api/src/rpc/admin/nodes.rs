@@ -253,6 +253,16 @@ impl Services {
         Ok(v1::Empty {})
     }
 
+    pub(crate) async fn set_zone(&self, caller: &Caller, message: v1::SetZoneRequest) -> Answer<v1::Empty> {
+        if message.zone.trim().is_empty() {
+            return Err(Refused::invalid("zone", "is missing"));
+        }
+        let set = Command::SetZone(fields::zone("zone", &message.zone, "")?);
+        self.change(caller, Kind::SetZone, &message.idempotency_key, |_| Ok(set))
+            .await?;
+        Ok(v1::Empty {})
+    }
+
     pub(crate) async fn confirm_key_copy(
         &self,
         caller: &Caller,

@@ -80,7 +80,7 @@ impl Services {
                 now_ms,
                 coordinators: &services.coordinators(state, &standing),
             };
-            let zone = zone::find(&services.zone).unwrap_or(jiff::tz::TimeZone::UTC);
+            let zone = zone::find(state.default_zone(None, &services.zone)).unwrap_or(jiff::tz::TimeZone::UTC);
             Arc::new(Census::of(seen, &of, &zone, before.as_deref()))
         });
         let made = made.await?;

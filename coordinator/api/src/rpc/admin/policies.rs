@@ -5,7 +5,9 @@ use tresor_coordinator_state::command::{Command, CommandKind as Kind, PolicySpec
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::{State, Subject};
 use tresor_coordinator_view::error::found;
-use tresor_coordinator_view::policy::{BUILT_IN, built_in, keep_schedule, preview, read, retained, together};
+use tresor_coordinator_view::policy::{
+    BUILT_IN, built_in, default_zone, keep_schedule, preview, read, retained, together,
+};
 use tresor_coordinator_view::scope::Holdings;
 use tresor_coordinator_view::{backup_copies, convert, drills, expiry, field_mask, fields, resolve};
 use tresor_proto::v1;
@@ -23,7 +25,7 @@ const POINTS_MAX: usize = 5000;
 impl Services {
     pub(crate) async fn create_policy(&self, caller: &Caller, message: v1::CreatePolicyRequest) -> Answer<v1::Policy> {
         let key = fields::key(&message.idempotency_key)?;
-        let spec = read(message.spec.as_ref(), &self.zone)?;
+        let spec = read(message.spec.as_ref(), &self.cluster_zone())?;
         let together = together(message.spec.as_ref())?.flatten();
         let policy = PolicyId::random();
         let drills = drills::schedule(message.spec.as_ref())?.flatten();
@@ -118,7 +120,10 @@ impl Services {
                 message.version
             };
         }
-        let mut spec = read(message.spec.as_ref(), &self.zone)?;
+        let zone = self
+            .look(|state| Ok(default_zone(state, &message.name, &self.zone)))
+            .await?;
+        let mut spec = read(message.spec.as_ref(), &zone)?;
         let together = together(message.spec.as_ref())?;
         let drills = drills::schedule(message.spec.as_ref())?;
         // Older clients know neither `together` nor `drills`, so each changes only if the request sets it.
@@ -189,7 +194,12 @@ impl Services {
         let asked = message
             .spec
             .as_ref()
-            .map(|spec| read(Some(spec), &self.zone))
+            .map(|spec| {
+                read(
+                    Some(spec),
+                    &self.handle.read(|state| default_zone(state, &spec.name, &self.zone)),
+                )
+            })
             .transpose()?;
         let (spec, anchor, points, now) = self
             .look(|state| {
@@ -203,7 +213,7 @@ impl Services {
                         (spec, now)
                     }
                     (None, "") => return Err(Refused::invalid("name", "is missing; give a name or a spec")),
-                    (None, name) => spec_named(state, name, &self.zone, now)?,
+                    (None, name) => spec_named(state, name, state.default_zone(None, &self.zone), now)?,
                 };
                 let points = match message.item.as_str() {
                     "" => Vec::new(),

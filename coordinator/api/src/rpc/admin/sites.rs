@@ -295,7 +295,7 @@ impl Services {
             ..options()
         };
         if !message.at.is_empty() {
-            let at = zone::find(&self.zone)
+            let at = zone::find(&self.cluster_zone())
                 .ok()
                 .and_then(|zone| fields::parse_point_time(&message.at, &zone));
             options.at = Some(

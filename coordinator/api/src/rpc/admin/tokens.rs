@@ -144,7 +144,7 @@ impl Services {
     }
 
     /// Returns the expiry of the token that was created under a key. Fails if another caller created it, or if the cluster key was different.
-    fn is_token(&self, about: Subject, id: TokenId, hash: [u8; 32]) -> Answer<Option<Time>> {
+    pub(super) fn is_token(&self, about: Subject, id: TokenId, hash: [u8; 32]) -> Answer<Option<Time>> {
         self.handle.read(|state| match state.tokens().get(&id) {
             Some(token) if about == Subject::Token(id) && token.hash == hash => Ok(token.expires),
             _ => Err(Refused::OtherChange),
@@ -177,7 +177,7 @@ impl Services {
             // The user of a home needs no token.
             if matches!(caller.actor, Actor::Token(_)) && is_last_admin(state, token) {
                 return Err(Refused::held(
-                    "this is the last admin token, so nobody could manage the cluster afterwards",
+                    "this is the last admin token, so only root on a coordinator could manage the cluster afterwards",
                     "first create another one with `tresor cluster api-token create --name NAME --role admin`",
                 ));
             }
@@ -188,13 +188,14 @@ impl Services {
     }
 }
 
-/// Whether neither another token nor single sign-on gives anybody the role admin.
+/// Whether neither another token nor single sign-on gives anybody the role admin. Sign-ins and root's tokens end within a day, so they do not count.
 fn is_last_admin(state: &State, token: TokenId) -> bool {
+    let is_lasting_admin = |id: TokenId| state.is_admin(id) && state.token_access(id).is_none();
     let mut others = state.tokens().iter().filter(|(id, _)| **id != token);
     let mut groups = state.grants().values();
     let admins_sign_in =
         state.sign_in_provider().is_some() && groups.any(|grant| Role::of(&grant.role) == Some(Role::Admin));
-    state.is_admin(token) && !admins_sign_in && !others.any(|(id, _)| state.is_admin(*id))
+    is_lasting_admin(token) && !admins_sign_in && !others.any(|(id, _)| is_lasting_admin(*id))
 }
 
 /// Sorts again for each page, because there are at most ten thousand tokens.

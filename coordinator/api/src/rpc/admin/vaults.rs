@@ -143,7 +143,7 @@ impl Services {
     }
 
     pub(crate) async fn get_vault_growth(&self, _: &Caller, message: v1::GetVaultRequest) -> Answer<v1::VaultGrowth> {
-        let zone = tresor_vocabulary::zone::find(&self.zone).unwrap_or(jiff::tz::TimeZone::UTC);
+        let zone = tresor_vocabulary::zone::find(&self.cluster_zone()).unwrap_or(jiff::tz::TimeZone::UTC);
         self.look_long(move |services, state| {
             let vault = resolve::vault(state, &message.name)?;
             Ok(tresor_coordinator_view::growth::of(

@@ -73,6 +73,7 @@ pub(in super::super) fn damage() -> (Vec<Entry>, Bench) {
     super::sites::observe_start_plan(&mut bench);
     store_without_point_and_restore_many(&mut bench, worker);
     limit_trust_and_move(&mut bench);
+    bench.does(Command::SetZone(String::from("Asia/Tokyo")));
     (bench.log.take().unwrap(), bench)
 }
 

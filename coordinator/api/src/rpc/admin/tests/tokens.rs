@@ -202,6 +202,24 @@ async fn the_last_admin_token_is_revoked_only_after_another_exists() {
         "fenced",
     );
     assert!(status.message().contains("last admin token"), "{status:?}");
+    // The token of root ends within a day, so it is no successor.
+    let coordinator = Caller {
+        actor: Actor::Member(tresor_vocabulary::ids::MemberId(1)),
+        ..alice()
+    };
+    let request = v1::RootTokenRequest {
+        idempotency_key: key(7),
+    };
+    cluster
+        .service
+        .services
+        .issue_root_token(&coordinator, &request)
+        .await
+        .unwrap();
+    refused(
+        cluster.service.revoke_token(by(owner(), revoke(8, &last))).await,
+        "fenced",
+    );
     call!(cluster, create_api_token, admin(5, "next", "")).unwrap();
     cluster
         .service
