@@ -27,7 +27,7 @@ coordinators:
   # The first coordinator founds the cluster if its volume is empty and no Secret has the cluster's authority. Set this to false if you
   # found the cluster by hand, for instance with `tresor cluster restore`.
   found: true
-  # The time zone of policies that name none.
+  # The time zone of policies that name none, until `tresor cluster zone` sets one.
   zone: UTC
   # With true, the metrics have series for each item. The dashboard "one item" needs them.
   itemMetrics: false
