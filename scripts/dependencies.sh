@@ -245,6 +245,27 @@ group_providers() {
     conda_servers powershell=7.6.6
 }
 
+# The packages are installed on an emulated host.
+group_kernel() {
+    group_dist
+    command_from ssh openssh-client
+    after_packages as_root scripts/machines/emulated-image.sh "$cache/kernel-host"
+}
+
+group_containers() {
+    local name
+    group_dist
+    group_monitoring
+    group_namespaces
+    for name in podman containerd iptables openssl curl; do command_from "$name"; done
+    for name in netavark aardvark-dns; do path_from "/usr/lib/podman/$name" "$name"; done
+    path_from /usr/lib/cni/bridge containernetworking-plugins
+    conda_kubernetes
+    conda_servers docker-compose=5.5.1 coredns=1.8.4
+}
+
+conda_kubernetes() { conda_servers kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0 etcd=3.4.16; }
+
 group_deployment() {
     group_dist
     group_monitoring
@@ -257,7 +278,7 @@ group_deployment() {
     # The packages are installed on hosts with a real systemd.
     command_from systemd-nspawn systemd-container
     after_packages as_root scripts/machines/systemd-image.sh "$cache/systemd-host"
-    conda_servers kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0 etcd=3.4.16
+    conda_kubernetes
     # The linter of workflows, and the C library of RHEL 9.
     after_packages scripts/conda.sh "$cache/release-tools" actionlint libgcc sysroot_linux-64=2.34
 }

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Makes the image with which Tresor reads files of a recovery point, in FOLDER: a kernel, and the tools that read its file systems.
 #
-#   scripts/files-image.sh FOLDER [DEBS]
+#   scripts/files-image.sh FOLDER [PACKAGES]
 #   scripts/files-image.sh --once FOLDER    does nothing if FOLDER has the image that this script makes
 #
-# With DEBS it also makes the Debian package tresor-files-image there, and prints its path.
+# With PACKAGES it also makes the package tresor-files-image there, as a deb and, with rpmbuild, as an rpm. It prints their paths.
 #
 # Everything comes from packages of this machine's distribution, in the versions that it offers today. They are downloaded and unpacked, not installed. No root.
 # FOLDER/PACKAGES lists each package that the image has parts of: name, version, SHA-256, source package and its version. FOLDER/copyright has their licences.
@@ -140,64 +140,5 @@ echo "$sources" >"$out/sources.new"
 for file in initrd vmlinuz makers PACKAGES sources; do mv "$out/$file.new" "$out/$file"; done
 [ $# = 2 ] || { echo "$out"; exit; }
 
-# The image changes with the distribution's packages, so its day is a part of the version.
-version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$here/../Cargo.toml" | head -n 1)+$(date -u +%Y%m%d)
-package=$work/package
-for file in vmlinuz initrd PACKAGES; do install -D -m 644 "$out/$file" "$package/usr/lib/tresor/files-image/$file"; done
-for unit in worker node; do
-    install -D -m 644 "$here/service.conf" "$package/usr/lib/systemd/system/tresor-$unit.service.d/files.conf"
-done
-mkdir -p "$package/usr/share/doc/tresor-files-image" "$package/DEBIAN"
-{
-    cat "$here/../deploy/debian/copyright"
-    for file in "$out"/copyright/*; do
-        printf '\n\n======== Parts of the package %s\n\n' "$(basename "$file")"
-        cat "$file"
-    done
-} >"$package/usr/share/doc/tresor-files-image/copyright"
-cat >"$package/DEBIAN/control" <<EOF
-Package: tresor-files-image
-Version: $version
-Architecture: amd64
-Maintainer: Tresor maintainers <maintainers@localhost>
-Installed-Size: $(du -sk --apparent-size --exclude=DEBIAN "$package" | cut -f 1)
-Depends: qemu-system-x86, passwd
-Enhances: tresor
-Built-Using: $(awk '{ print $4 " (= " $5 ")" }' "$out/PACKAGES" | sort -u | paste -s -d , | sed 's/,/, /g')
-Section: admin
-Priority: optional
-Description: reads single files of Tresor's recovery points
- A small Linux that Tresor starts in QEMU, without a network, to read the file
- systems of a backup: ext4, XFS, btrfs, NTFS, FAT and others, also on LVM, on
- arrays and on encrypted disks.
- .
- PACKAGES lists the packages of the distribution that it has parts of.
-EOF
-cat >"$package/DEBIAN/postinst" <<'EOF'
-#!/bin/sh
-set -e
-
-if [ "$1" = configure ]; then
-    # The services are in this group, which may use KVM.
-    getent group kvm >/dev/null || groupadd --system kvm
-    if [ -d /run/systemd/system ]; then
-        systemctl daemon-reload
-        for unit in worker node; do
-            if systemctl --quiet is-active "tresor-$unit.service"; then
-                echo "tresor-files-image: restart tresor-$unit.service, so that it may run QEMU"
-            fi
-        done
-    fi
-fi
-EOF
-cat >"$package/DEBIAN/postrm" <<'EOF'
-#!/bin/sh
-set -e
-
-if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
-EOF
-chmod 755 "$package"/DEBIAN/post{inst,rm}
-chmod -R u+rwX,go+rX,go-w "$package"
-deb=$(cd "$2" && pwd)/tresor-files-image_${version}_amd64.deb
-dpkg-deb --root-owner-group -Zgzip --build "$package" "$deb" >/dev/null
-echo "$deb"
+"$here/../deploy/debian/files-image.sh" "$out" "$2"
+! command -v rpmbuild >/dev/null || "$here/../deploy/rpm/files-image.sh" "$out" "$2"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Follows docs/getting-started/install.md as typed, on hosts with systemd and the default libvirt. Needs root.
 #
-#   scripts/test-install.sh BINARY server|cluster|upgrade|packages
+#   scripts/test-install.sh BINARY server|cluster|upgrade|packages|lost_host|late_mount
 set -euo pipefail
 
 scripts=$(cd "$(dirname "$0")" && pwd)
@@ -16,18 +16,19 @@ server=kvm-1
 echo 'APT::Get::Assume-Yes "true";' >"$WORK/share/apt.conf"
 
 fail() {
-    for host in $(printf '%s\n' "$server" kvm-1 kvm-2 | uniq); do on "$host" 'journalctl --no-pager --output cat --lines 12 --unit "tresor*"' || true; done
+    for host in "$WORK"/*/pid; do
+        on "$(basename "$(dirname "$host")")" 'journalctl --no-pager --output cat --lines 12 --unit "tresor*"' 2>/dev/null || true
+    done
     echo "FAILED: $*" >&2
     exit 1
 }
-say() { printf '\n== %d s: %s\n' "$SECONDS" "$*"; }
 
-# commands SECTION: the commands below a heading of the page, each after the host that its block names.
+# commands SECTION: the commands below a heading of the manual, each after the host that its block names.
 commands() {
     awk -v section="$1" -v server="$server" '
         /^```/ { host = $2 == "backup-1" ? server : $2; next }
         /^#+ / && !host { sub(/^#+ /, ""); is_inside = $0 == section }
-        is_inside && host { print host, $0 }' docs/getting-started/install.md
+        is_inside && host { print host, $0 }' docs/getting-started/install.md docs/operations/operations.md
 }
 
 # follow SECTION COUNT: types them at a terminal, pastes the last join token where the page says so, and answers yes.
@@ -43,15 +44,6 @@ follow() {
         on "${line%% *}" "cd /srv; APT_CONFIG=/srv/apt.conf TERM=dumb script --quiet --return --command 'bash -e line' /dev/null" <<<"$keys" | tee "$WORK/said" || fail "$line"
         [[ $line != *join-token* ]] || token=$(grep -o -m 1 'tresor_join[[:graph:]]*' "$WORK/said")
     done
-}
-
-# ends HOST CODE COMMAND PATTERN…: the command ends with that code, and prints each pattern.
-ends() {
-    local code=0 pattern
-    on "$1" "$3" >"$WORK/said" 2>&1 </dev/null || code=$?
-    cat "$WORK/said"
-    [ "$code" = "$2" ] || fail "$3 has ended with $code, not $2"
-    for pattern in "${@:4}"; do grep -q -E -- "$pattern" "$WORK/said" || fail "$3 does not say: $pattern"; done
 }
 
 # install_guest: virt-install's VM with UEFI and a TPM, whose kernel and agent come from the tests' guest.
@@ -203,6 +195,7 @@ upgrade() {
 # The rpm and the tarball, each on a standalone host. One runs QEMU as root.
 packages() {
     local node='runuser -u tresor -- tresor --home /var/lib/tresor'
+    deploy/rpm/files-image.sh "$cache/files-image" "$WORK/share"
     deploy/rpm/build.sh "$binary" "$WORK/share"
     deploy/tarball/build.sh "$binary" "$WORK/share"
     boot kvm-1 kvm-2
@@ -210,7 +203,8 @@ packages() {
     on kvm-1 'rpm --install --nodeps /srv/*.rpm'
     install_plain kvm-1 web
     follow 'Standalone mode' 5
-    on kvm-1 "$node backup --item web; rpm --erase tresor"
+    ends kvm-1 0 'tresor doctor' 'ok +files +the image is installed'
+    on kvm-1 "$node backup --item web; rpm --erase tresor-files-image tresor"
 
     on kvm-2 'tar -xf /srv/*.tar.gz; tresor-*/install.sh'
     ends kvm-2 0 'tresor setup standalone hypervisor --no-restores --yes'
@@ -222,9 +216,92 @@ packages() {
     for host in kvm-1 kvm-2; do ends $host 1 'find /etc /usr -name "*tresor*" | grep .'; done
 }
 
+# The first host dies, with the only admin token and the only address that the console was given.
+lost_host() {
+    local host
+    server=backup-1
+    deploy/debian/build.sh "$binary" "$WORK/share"
+    boot backup-1 backup-2 backup-3 backup-4 kvm-1
+    on backup-1 'ln -sf /usr/share/zoneinfo/Asia/Tokyo /etc/localtime'
+    install_plain kvm-1 web
+    follow 'The backup server' 5
+    follow 'Each hypervisor' 2
+    follow 'Protect a VM' 1
+    follow 'Check the result' 4
+    follow 'More coordinators' 3
+    ends kvm-1 2 'tresor status' 'you are not logged in' 'tresor login'
+    ends backup-2 2 'runuser -u nobody -- env HOME=/tmp tresor status' 'you are not logged in'
+    ends backup-2 0 'tresor cluster status' 'root on backup-2' 'two coordinators'
+    on backup-3 "apt-get install --yes /srv/tresor_*.deb; echo '$token' >token
+        tresor setup coordinator --join backup-1:7420 --token-file token --yes; tresor setup console --behind-proxy --yes
+        tresor cluster join-token create --role worker >token; tresor setup worker --token-file token --store-dir /srv/backup --yes"
+    on backup-3 'tresor cluster api-token create --name ann --role admin >/srv/ann'
+    await 'the console knows all coordinators' on backup-3 'grep backup-2 /var/lib/tresor-console/clusters/*'
+
+    say 'the first host dies'
+    power_off backup-1
+    server=backup-2
+    signs_in() {
+        on backup-3 'python3 -' <<'PYTHON'
+import urllib.request as web
+form = b"token=" + open("/srv/ann", "rb").read().strip()
+class Stay(web.HTTPRedirectHandler):
+    def http_error_303(self, *answer): raise SystemExit(0)
+web.build_opener(Stay).open(web.Request("http://127.0.0.1:7424/sign-in", form, {"Sec-Fetch-Site": "same-origin"}))
+raise SystemExit(1)
+PYTHON
+    }
+    await 'the console works' signs_in
+    on backup-3 'systemctl restart tresor-console'
+    await 'the console works after a restart' signs_in
+    follow 'Replace a dead coordinator' 5
+    for host in backup-2 backup-3 backup-4; do ends $host 0 'tresor cluster zone' Asia/Tokyo; done
+    on backup-4 'tresor worker remove backup-1 --force --yes; tresor backup --item web; tresor restore web --machine kvm-1:web-2'
+    on kvm-1 "qemu-io -c 'read -P 7 0 1M' $images/web-2/vda.qcow2"
+    ends backup-4 0 'tresor audit list backup-1' 'root on backup-2.* remove coordinator'
+    ends backup-4 0 'tresor status --check'
+    for host in backup-2 kvm-1; do ends $host 0 'tresor doctor'; done
+}
+
+# A standalone host starts without its NAS and without libvirt. Nobody restarts its service.
+late_mount() {
+    local pid
+    deploy/debian/build.sh "$binary" "$WORK/share"
+    boot kvm-1
+    install_plain kvm-1 web
+    on kvm-1 'dpkg --install /srv/tresor_*.deb; mkdir -p /srv/backup /mnt/nas /var/nas/{backup,other}; printf "/var/nas/%s none bind,nofail\n" "backup /srv/backup" "other /mnt/nas" >>/etc/fstab
+        systemctl daemon-reload; systemctl start srv-backup.mount mnt-nas.mount'
+    follow 'Standalone mode' 5
+    on kvm-1 'tresor setup --restore-dir /mnt/nas/restored --store-dir /mnt/nas/stores --yes; tresor backup --item web'
+    ends kvm-1 1 'find /var/lib/tresor /srv/backup ! -user tresor ! -type l | grep .; ls .local/share/tresor/{vaults,node} | grep .'
+    ends kvm-1 2 'runuser -u nobody -- env HOME=/tmp tresor status' 'only root'
+    ends kvm-1 0 "tresor --cluster '' status" 'this home has no vault'
+
+    say 'a start without the mounts and without libvirt'
+    on kvm-1 'systemctl stop tresor-node srv-backup.mount mnt-nas.mount libvirtd{,-ro,-admin}.socket libvirtd.service
+        systemctl mask --runtime libvirtd.{socket,service}; mv /var/nas /var/away; systemctl start tresor-node'
+    await 'the node answers' on kvm-1 'test -S /run/tresor-node/doctor'
+    pid=$(on kvm-1 'systemctl show --value --property MainPID tresor-node')
+    ends kvm-1 1 'tresor doctor' 'FAILED +stores .*/srv/backup is not mounted' 'FAILED +restores .*/mnt/nas is not mounted' 'FAILED +libvirt'
+    ends kvm-1 1 'tresor setup --yes' 'nothing changes'
+    ends kvm-1 1 'tresor vault create other --store file:///srv/backup/other' '/srv/backup is not mounted'
+    ends kvm-1 1 'tresor status --check' 'mounted'
+    on kvm-1 'tresor policy create often --schedule "every 1m" --yes; tresor item protect web --policy often'
+    await 'a backup has failed' on kvm-1 "journalctl --unit tresor-node --grep 'reported the failure'"
+    ends kvm-1 1 'find /srv/backup /mnt/nas -mindepth 1 | grep .'
+
+    say 'they come back'
+    on kvm-1 'mv /var/away /var/nas; systemctl start srv-backup.mount mnt-nas.mount; systemctl unmask --runtime libvirtd.{socket,service}
+        systemctl start libvirtd.socket'
+    await 'the schedule has made a point' on kvm-1 'tresor --json point list | grep -o \"point\": | wc -l | grep -v "^[01]$"'
+    on kvm-1 "tresor restore web --to /mnt/nas/restored/web.raw; qemu-io -f raw -c 'read -P 7 0 1M' /var/nas/other/restored/web.raw
+        tresor vault create other --store file:///mnt/nas/stores/other; tresor --vault other backup /var/nas/other/restored/web.raw"
+    ends kvm-1 0 'tresor doctor; systemctl show --value --property MainPID tresor-node' "^$pid$"
+}
+
 case ${2:-} in
     server) backup_server ;;
-    cluster | upgrade | packages) "$2" ;;
+    cluster | upgrade | packages | lost_host | late_mount) "$2" ;;
     *) sed -n '2,4p' "$0" | sed 's/^# \{0,1\}//' >&2; exit 2 ;;
 esac
 say passed

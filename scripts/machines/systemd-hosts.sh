@@ -1,41 +1,24 @@
 #!/usr/bin/env bash
-# Test hosts with a real systemd and Debian 13's default libvirt, as containers on a bridge that leads nowhere. They have no AppArmor.
+# Test hosts with a real systemd and Debian 13's default libvirt, as containers. They have no AppArmor.
 #
-# Source this first, as root. It starts the calling script again in new namespaces, so all hosts and mounts end with it.
-# $WORK/share is /srv on every host, and $WORK/NAME/root is a host's file system.
+# Source this first, as root, instead of isolated.sh. $WORK/share is /srv on every host, and $WORK/NAME/root is a host's file system.
 set -euo pipefail
 
-control_groups() { awk -v name="${WORK##*/}" '$2 ~ "^/sys/" && ($3 == "cgroup2" || $4 ~ /name=systemd/) { print $2 "/" name }' /proc/mounts; }
-
 image=${XDG_CACHE_HOME:-$HOME/.cache}/tresor/systemd-host
-if [ $$ != 1 ]; then
-    "$(dirname "${BASH_SOURCE[0]}")/systemd-image.sh" "$image"
-    WORK=$(mktemp -d -t tresor-hosts-XXXXXX)
-    trap 'find $(control_groups) -depth -type d -delete 2>/dev/null || true; rm -rf --one-file-system "$WORK"' EXIT
-    WORK=$WORK setpriv --pdeathsig KILL unshare --mount --net --pid --fork --kill-child --mount-proc "$0" "$@"
-    exit
-fi
-mount -t tmpfs run /run
-ip link add br0 up type bridge
-mkdir "$WORK/share"
+[ $$ = 1 ] || "$(dirname "${BASH_SOURCE[0]}")/systemd-image.sh" "$image"
+. "$(dirname "${BASH_SOURCE[0]}")/isolated.sh"
+
+# The hierarchies in which systemd keeps its processes.
+systemd_groups() { awk -v name="${WORK##*/}" '$2 ~ "^/sys/" && ($3 == "cgroup2" || $4 ~ /name=systemd/) { print $2 "/" name }' /proc/mounts; }
 
 # on HOST COMMAND: runs a shell command there, as root.
 on() (
-    for group in $(control_groups); do
+    for group in $(systemd_groups); do
         [ ! -d "$group/$1/payload/init.scope" ] || echo "$BASHPID" >"$group/$1/payload/init.scope/cgroup.procs"
     done
     init=$(pgrep -x -P "$(cat "$WORK/$1/pid")" systemd)
     exec nsenter --target "$init" --all env -i HOME=/root LANG=C.UTF-8 PATH=/usr/sbin:/usr/bin bash -o pipefail -ec "cd; $2"
 )
-
-# await WHAT COMMAND…: repeats a command until it succeeds.
-await() {
-    local deadline=$((SECONDS + 600))
-    until "${@:2}" >"$WORK/awaited" 2>&1; do
-        [ $SECONDS -lt $deadline ] || { cat "$WORK/awaited"; echo "FAILED: it never happened that $1"; exit 1; } >&2
-        sleep 1
-    done
-}
 
 # boot HOST…: the hosts know each other by these names.
 boot() {
@@ -53,7 +36,7 @@ boot() {
         ip -n "$name" address add "192.0.2.$number/24" dev eth0
         ip -n "$name" link set eth0 up
         (
-            for group in $(control_groups); do mkdir -p "$group/$name" && echo "$BASHPID" >"$group/$name/cgroup.procs"; done
+            for group in $(systemd_groups); do mkdir -p "$group/$name" && echo "$BASHPID" >"$group/$name/cgroup.procs"; done
             export SYSTEMD_NSPAWN_API_VFS_WRITABLE=network SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1
             exec setsid systemd-nspawn --boot --directory "$root" --machine "$name" --register=no --keep-unit --console=read-only \
                 --network-namespace-path "/run/netns/$name" --capability=CAP_NET_ADMIN --resolv-conf=off --link-journal=no --bind "$WORK/share:/srv"
@@ -65,4 +48,10 @@ boot() {
         # udev does this on a real host.
         on "$name" 'chmod 666 /dev/net/tun'
     done
+}
+
+# power_off HOST: it ends at once, and its address answers no more.
+power_off() {
+    ip link set "to-$1" down
+    pkill -KILL -x -P "$(cat "$WORK/$1/pid")" systemd
 }

@@ -44,6 +44,18 @@ fn long_the_rpm_and_the_tarball_make_a_standalone_host_and_leave_nothing() {
 
 #[test]
 #[ignore = "long tier"]
+fn long_the_manual_alone_replaces_a_lost_first_host() {
+    assert!(passes("lost_host"));
+}
+
+#[test]
+#[ignore = "long tier"]
+fn long_a_service_starts_without_its_mounts_and_resumes_by_itself() {
+    assert!(passes("late_mount"));
+}
+
+#[test]
+#[ignore = "long tier"]
 fn long_a_release_has_four_files_with_checksums_and_its_image_restores_a_disk() {
     let folder = tempfile::tempdir().unwrap();
     let mut dist = script("scripts/dist.sh");
