@@ -106,7 +106,7 @@ apparmor() {
 
 selinux() {
     set_up selinux
-    does getenforce Enforcing
+    does 'getenforce; readlink /var/lib/tresor/config.toml' Enforcing /etc/tresor/config.toml
     back_up_guest selinux
     restore_guest
 }

@@ -22,6 +22,9 @@ boot() {
     cp -a "$WORK/share/." "$root/srv"
     if [ "$1" = selinux ]; then
         sed -i 's/^SELINUX=.*/SELINUX=enforcing/' "$root/etc/selinux/config"
+        # The tests' guest boots without a boot loader, and the policy does not let QEMU map its initrd.
+        echo '(allow svirt_t virt_content_t (file (map)))' >"$root/tmp/direct-boot.cil"
+        chroot "$root" semodule --noreload --install /tmp/direct-boot.cil
         chroot "$root" setfiles -m -F /etc/selinux/default/contexts/files/file_contexts /
     fi
     mke2fs -q -t ext4 -d "$root" "$WORK/disk" 12G
