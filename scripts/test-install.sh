@@ -231,6 +231,7 @@ lost_host() {
     follow 'More coordinators' 3
     ends kvm-1 2 'tresor status' 'you are not logged in' 'tresor login'
     ends backup-2 2 'runuser -u nobody -- env HOME=/tmp tresor status' 'you are not logged in'
+    ends backup-2 0 'seq 4 | xargs --max-procs 4 -I N tresor cluster zone; tresor cluster api-token list | grep -c "root on"' '^1$'
     ends backup-2 0 'tresor cluster status' 'root on backup-2' 'two coordinators'
     on backup-3 "apt-get install --yes /srv/tresor_*.deb; echo '$token' >token
         tresor setup coordinator --join backup-1:7420 --token-file token --yes; tresor setup console --behind-proxy --yes
@@ -297,6 +298,15 @@ late_mount() {
     on kvm-1 "tresor restore web --to /mnt/nas/restored/web.raw; qemu-io -f raw -c 'read -P 7 0 1M' /var/nas/other/restored/web.raw
         tresor vault create other --store file:///mnt/nas/stores/other; tresor --vault other backup /var/nas/other/restored/web.raw"
     ends kvm-1 0 'tresor doctor; systemctl show --value --property MainPID tresor-node' "^$pid$"
+
+    say 'the service lets go of a disk that the host unmounts'
+    on kvm-1 'mkdir /mnt/usb; echo "usb /mnt/usb tmpfs mode=755,nofail" >>/etc/fstab; mount /mnt/usb; tresor setup --store-dir /mnt/usb/stores --yes
+        umount /mnt/usb'
+    await 'the service lacks that mount' on kvm-1 '{ tresor doctor || true; } | grep "/mnt/usb is not mounted"'
+
+    say "root's commands also work while the service is stopped"
+    on kvm-1 "systemctl stop tresor-node; virsh destroy web; qemu-io -c 'write -P 9 0 64k' $images/web.qcow2; tresor restore web --in-place"
+    on kvm-1 "qemu-io -c 'read -P 7 0 1M' $images/web.qcow2"
 }
 
 case ${2:-} in

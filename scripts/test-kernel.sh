@@ -152,6 +152,8 @@ storage() {
     sets_up '--restore-dir /nfs/open --restore-dir /nfs/squashed' 'it reads 2 images'
     use_nfs open root
     use_nfs squashed libvirt-qemu
+    does "qemu-img create -q -u -f qcow2 -F qcow2 -b /nfs/squashed/squashed.qcow2 $images/linked.qcow2 16M
+        chmod 600 /var/exports/squashed/squashed.qcow2; tresor backup $images/linked.qcow2 --allow-backing"
     lvm
 }
 

@@ -10,7 +10,8 @@ use tresor_worker::served::Served;
 pub use tresor_coordinator::view::fields::some;
 
 /// What to do about a schedule in a home without a running node.
-pub const RUN_SCHEDULES: &str = "keep `tresor node start` running, or start the backups from cron";
+pub const RUN_SCHEDULES: &str =
+    "keep `tresor node start` or the service tresor-node running, or start the backups from cron";
 
 /// Labels in the form that people type: `site=a,tier=gold`.
 pub fn labels(labels: &BTreeMap<String, String>) -> String {

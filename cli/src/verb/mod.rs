@@ -18,7 +18,7 @@ mod worker;
 
 use tresor_cli_base::app::App;
 use tresor_cli_base::args::needs::{NodeRequirement, VaultScope};
-use tresor_cli_base::args::{ConfigVerb, ItemVerb, NodeVerb, PointVerb, StoreVerb, VaultVerb, Verb};
+use tresor_cli_base::args::{ConfigVerb, ItemVerb, NodeVerb, PointVerb, StoreVerb, VaultVerb, Verb, WorkerVerb};
 use tresor_cli_base::cluster::SavedLogin;
 use tresor_cli_base::config::Origin;
 use tresor_cli_base::config::address::Target;
@@ -164,12 +164,17 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Answer, CliError> {
         Verb::Logout(args) => login::logout(app, args),
         Verb::Cluster(verb) => Box::pin(cluster::run(app, verb)).await,
         Verb::Coordinator(verb) => Box::pin(coordinator::run(app, verb)).await,
+        Verb::Worker(verb @ WorkerVerb::Start(_)) => {
+            host::stale_mounts::restarting(Box::pin(worker::run(app, verb))).await
+        }
         Verb::Worker(verb) => Box::pin(worker::run(app, verb)).await,
         Verb::Provider(verb) => Box::pin(provider::run(app, verb)).await,
         Verb::Limit(verb) => Box::pin(limit::run(app, verb)).await,
         Verb::Connection(verb) => Box::pin(connection::run(app, verb)).await,
         Verb::Notify(verb) => Box::pin(notify::run(app, verb)).await,
-        Verb::Node(NodeVerb::Start(args)) => Box::pin(process::node::run(app, args)).await,
+        Verb::Node(NodeVerb::Start(args)) => {
+            host::stale_mounts::restarting(Box::pin(process::node::run(app, args))).await
+        }
         Verb::Node(NodeVerb::TakeOver) => Box::pin(process::node::take_over(app)).await,
         Verb::Approval(verb) => Box::pin(approval::run(app, verb)).await,
         Verb::Audit(verb) => Box::pin(audit::run(app, verb)).await,

@@ -31,6 +31,10 @@ const CREDENTIAL_VARIABLES: [&str; 6] = [
 
 pub(super) fn guard(app: &App, verb: &Verb) -> Result<(), CliError> {
     protect_inputs(app, verb);
+    if matches!(verb, Verb::SupportBundle(args) if args.output.is_none()) {
+        let here = Path::new(".");
+        path_guard::check_mounted(here).map_err(|refusal| CliError::file("write", here)(refusal.into()))?;
+    }
     let home = (app.settings.home.value.as_path(), Write::Home);
     for (path, write) in [home].into_iter().chain(output(verb)) {
         let checked = path_guard::check(path, write);

@@ -50,8 +50,15 @@ fn logins_consoles_and_root_on_another_coordinator_outlive_the_first_host() {
     let _console = start_console(&cluster, "restarted.log");
     // One of the two does not lead, and forwards the call.
     for coordinator in ["c2", "c3"] {
+        run_in(&cluster, "root", &["logout"]);
         log_in_as_root(&cluster, coordinator);
     }
+    let over_a_login = ["login", "--local", "--name", "test", "--data", &cluster.text("c2")];
+    assert!(
+        run_in(&cluster, "home", &over_a_login)
+            .to_string()
+            .contains("only copy")
+    );
     ends(&cluster, "root", "--cluster this-host coordinator remove c1 --yes", 0);
     let made = cluster.audited("root on c3");
     assert!(made.iter().any(|entry| entry["action"] == "create token"), "{made:?}");
@@ -101,6 +108,19 @@ fn the_token_of_root_is_never_a_second_person() {
     let approve = format!("--cluster this-host approval approve {}", request());
     assert!(ends(&cluster, "root", &approve, 5).contains("only the people"));
 
+    // A request belongs to its token, so that token outlasts the delay, and a second login keeps it.
+    ends(&cluster, "root", "logout", 0);
+    log_in_as_root(&cluster, "c1");
+    let status = run_in(
+        &cluster,
+        "root",
+        &["--json", "--cluster", "this-host", "cluster", "status"],
+    )
+    .value();
+    let [now, expires] = [&status["time"], &status["me"]["expires"]]
+        .map(|time| time.as_str().unwrap().parse::<jiff::Timestamp>().unwrap());
+    assert!(expires.duration_since(now).as_hours() > 37 * 24, "{status}");
+
     // Ann may be root, so her approval alone is not enough for root's request.
     let create = "--cluster this-host cluster api-token create --name more --role admin";
     waits("root", create);
@@ -108,6 +128,7 @@ fn the_token_of_root_is_never_a_second_person() {
     ends(&cluster, "ann", &approve, 0);
     waits("root", create);
     ends(&cluster, "bob", &approve, 0);
+    log_in_as_root(&cluster, "c1");
     ends(&cluster, "root", create, 0);
 }
 
@@ -133,12 +154,14 @@ fn a_new_zone_of_the_cluster_moves_no_existing_schedule() {
             "--upload",
             rate,
             "--when",
-            "08:00-18:00",
+            "mon-fri 08:00-18:00",
         ])
     };
     std::fs::write(cluster.path("url"), "http://127.0.0.1:9/hook").unwrap();
     assert_eq!(cluster.verb(&["cluster", "zone"])["zone"], "UTC");
-    assert_eq!(cluster.run(&["cluster", "zone", "Tokyo"], &[]).code, 2);
+    for wrong in ["Tokyo", "localtime", ""] {
+        assert_eq!(cluster.run(&["cluster", "zone", wrong], &[]).code, 2, "{wrong}");
+    }
     cluster.verb(&["cluster", "zone", "Europe/Berlin"]);
     apply(entries("last 3"));
     limit("10MB/s");

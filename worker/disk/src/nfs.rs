@@ -11,7 +11,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
@@ -89,6 +89,11 @@ impl Owner {
         ];
         let ask = |owner: Self| owner.run(|| rights(file, directory));
         first_with_most(candidates.into_iter().flatten(), ask).filter(|owner| owner.uid != geteuid().as_raw())
+    }
+
+    /// The id for a program that opens a whole backing chain: that of its first image on NFS. The program keeps our rights to local files.
+    pub(crate) fn for_chain(paths: &[PathBuf]) -> Option<Self> {
+        paths.iter().find_map(|path| Self::for_path(path))
     }
 
     /// If the kernel refuses the id, the call keeps the process's own, and reports what the server denies.

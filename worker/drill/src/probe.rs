@@ -20,6 +20,9 @@ use crate::{DrillConfig, DrillError, disks};
 const TARGET: &str = "vda";
 const DISK_BYTES: u64 = 1 << 20;
 
+/// All probes have one name, because libvirt keeps a log file for each name. So they take turns.
+static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 struct EmptyDisk;
 
 #[async_trait]
@@ -40,6 +43,7 @@ impl Exported for EmptyDisk {
 
 /// Returns the VM's type: `kvm` or `qemu`. The VM has a drill's UUID, so no rule protects it, and an orphan is removed.
 pub async fn start_paused_vm(config: &DrillConfig) -> Result<String, DrillError> {
+    let _turn = TURN.lock().await;
     let domain_type = config.host.domain_type().await?;
     let workspace = Workspace::create(config).await?;
     let started = start(config, &workspace, &domain_type).await;
@@ -61,7 +65,7 @@ async fn start(config: &DrillConfig, workspace: &Workspace, domain_type: &str) -
 
 fn definition(domain_type: &str, uuid: &str, folder: &Path) -> Element {
     let text = format!(
-        "<domain><name>tresor-doctor-{uuid}</name><uuid>{uuid}</uuid><memory unit='MiB'>32</memory><os><type>hvm</type></os>
+        "<domain><name>tresor-doctor</name><uuid>{uuid}</uuid><memory unit='MiB'>32</memory><os><type>hvm</type></os>
         <devices><controller type='usb' model='none'/><memballoon model='none'/></devices></domain>"
     );
     let mut domain = Element::parse(&text)

@@ -16,6 +16,7 @@ mod plan;
 pub(crate) mod redirect;
 pub(crate) mod root_login;
 pub(super) mod setup;
+pub(super) mod stale_mounts;
 mod step;
 mod system;
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::process::{Gid, Uid, geteuid};
+use rustix::process::{DumpableBehavior, Gid, Uid, geteuid, set_dumpable_behavior};
 use rustix::thread::{self, CapabilitySet, CapabilitySets};
 use tresor_cli_base::args::Cli;
 use tresor_cli_base::cluster::SavedLogin;
@@ -126,7 +126,8 @@ fn logins(home: &Path) -> Vec<String> {
 
 /// New files then belong to the services' user, and the node accepts the connection.
 ///
-/// The process keeps root's access to files, for the paths on its command line. The programs that it starts may only read, as the service's may.
+/// The process keeps root's access to files, for the paths on its command line.
+/// The service can choose which programs it starts. So those may only read, unless libvirt gives that user root's power anyway.
 fn become_service_user() -> Result<(), CliError> {
     let ids = |option: &str| -> Result<Vec<u32>, CliError> {
         let listed = system::run("id", &[option, USER])?;
@@ -137,11 +138,18 @@ fn become_service_user() -> Result<(), CliError> {
     let (Some(uid), Some(&gid)) = (users.first().copied().map(Uid::from_raw), groups.first()) else {
         return Err(CliError::usage(format!("this host has no user {USER}")));
     };
+    let controls_libvirt = system::run("id", &["-nG", USER])?
+        .split(' ')
+        .any(|group| group == "libvirt");
     let switch = || -> rustix::io::Result<()> {
         let of_files =
             CapabilitySet::DAC_READ_SEARCH | CapabilitySet::DAC_OVERRIDE | CapabilitySet::CHOWN | CapabilitySet::FOWNER;
         let kept = of_files & thread::capabilities(None)?.permitted;
-        let inherited = kept & CapabilitySet::DAC_READ_SEARCH;
+        let inherited = if controls_libvirt {
+            kept
+        } else {
+            kept & CapabilitySet::DAC_READ_SEARCH
+        };
         thread::set_keep_capabilities(true)?;
         thread::set_thread_groups(&groups)?;
         thread::set_thread_res_gid(gid, gid, gid)?;
@@ -152,6 +160,8 @@ fn become_service_user() -> Result<(), CliError> {
             inheritable: inherited,
         };
         thread::set_capabilities(None, sets)?;
+        // QEMU's tools read passphrases from this process's memory files. Only a process with all its capabilities may do that.
+        set_dumpable_behavior(DumpableBehavior::Dumpable)?;
         inherited
             .iter()
             .try_for_each(|one| thread::configure_capability_in_ambient_set(one, true))

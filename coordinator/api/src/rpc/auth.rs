@@ -557,12 +557,12 @@ fn good(row: &Token, now: Time) -> Result<String, &'static str> {
     };
     if row.revoked {
         return Err(
-            "it was revoked; ask an administrator for another one, or run `tresor login --local` as root on a coordinator",
+            "it was revoked; ask an administrator for another one, or run `tresor login --local` as root on a coordinator, and then use --cluster this-host",
         );
     }
     if !row.is_good(now) {
         return Err(
-            "it has expired; ask an administrator for another one, or run `tresor login --local` as root on a coordinator",
+            "it has expired; ask an administrator for another one, or run `tresor login --local` as root on a coordinator, and then use --cluster this-host",
         );
     }
     Ok(role.clone())

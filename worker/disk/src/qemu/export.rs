@@ -63,13 +63,13 @@ impl QemuExport {
 
     async fn start(node: &Node, access: Access, bitmap: Option<(&str, String)>) -> Result<Self, QemuError> {
         let name = node.pseudo_name(access.is_read_only()).ok_or(QemuError::Name)?;
-        Self::start_named(name, Some(node.path.clone()), node.secrets(), access, bitmap).await
+        Self::start_named(name, node.paths(), node.secrets(), access, bitmap).await
     }
 
-    /// Serves the image that QEMU calls `name`. `file` is its path, if it has one.
+    /// Serves the image that QEMU calls `name`. `files` are the paths in its backing chain.
     pub(super) async fn start_named(
         name: String,
-        file: Option<PathBuf>,
+        files: Vec<PathBuf>,
         secrets: BTreeSet<String>,
         access: Access,
         bitmap: Option<(&str, String)>,
@@ -90,7 +90,7 @@ impl QemuExport {
         arguments.extend(["--".to_owned(), name]);
 
         let (server, streams) =
-            blocking(move || Server::start(file.as_deref().and_then(Owner::for_path), arguments, CONNECTIONS)).await?;
+            blocking(move || Server::start(Owner::for_chain(&files), arguments, CONNECTIONS)).await?;
         let streams = streams
             .into_iter()
             .map(|s| UnixStream::from_std(s).map(NbdStream::from));

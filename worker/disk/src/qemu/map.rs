@@ -32,7 +32,7 @@ pub(crate) async fn map(node: &Node, range: Extent) -> Result<Vec<MapEntry>, Qem
         &format!("--max-length={}", range.length),
         &node.pseudo_name(true).ok_or(QemuError::Name)?,
     ];
-    let output = tool::run_on(&node.path, PROGRAM, words, TIMEOUT).await?;
+    let output = tool::run_on_chain(node.paths(), PROGRAM, words, TIMEOUT).await?;
     serde_json::from_slice(&output).map_err(|error| QemuError::Failed {
         program: PROGRAM,
         message: error.to_string(),

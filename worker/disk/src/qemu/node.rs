@@ -33,6 +33,12 @@ pub struct Node {
 }
 
 impl Node {
+    /// Its path, and those of its backing images.
+    pub(crate) fn paths(&self) -> Vec<PathBuf> {
+        let chain = std::iter::successors(Some(self), |node| node.backing.as_deref());
+        chain.map(|node| node.path.clone()).collect()
+    }
+
     /// An image without a backing file.
     pub fn file(path: &Path, format: DiskFormat) -> Self {
         Self {

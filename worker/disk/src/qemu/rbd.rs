@@ -135,7 +135,7 @@ impl RbdImage {
     async fn open(&self, access: Access) -> Result<OpenImage, QemuError> {
         let name = format!("json:{}", self.node());
         Ok(OpenImage {
-            export: Arc::new(QemuExport::start_named(name, None, BTreeSet::new(), access, None).await?),
+            export: Arc::new(QemuExport::start_named(name, Vec::new(), BTreeSet::new(), access, None).await?),
             is_alone: OnceCell::new(),
             description: SourceDescription {
                 kind: SourceKind::Nbd,
@@ -209,7 +209,7 @@ impl RbdImage {
         super::create(layer, DiskFormat::Qcow2, size, None).await?;
         QemuExport::start_named(
             self.below(layer)?,
-            Some(layer.to_owned()),
+            vec![layer.to_owned()],
             BTreeSet::new(),
             Access::Fill,
             None,

@@ -142,8 +142,19 @@ pub(super) async fn run_on<I>(
 where
     I: IntoIterator<Item: AsRef<OsStr>>,
 {
-    let image = image.to_owned();
-    let owner = blocking(move || Owner::for_path(&image)).await;
+    run_on_chain(vec![image.to_owned()], program, arguments, timeout).await
+}
+
+pub(super) async fn run_on_chain<I>(
+    chain: Vec<PathBuf>,
+    program: &'static str,
+    arguments: I,
+    timeout: Duration,
+) -> Result<Vec<u8>, QemuError>
+where
+    I: IntoIterator<Item: AsRef<OsStr>>,
+{
+    let owner = blocking(move || Owner::for_chain(&chain)).await;
     succeeded(program, output_as(owner, program, arguments, timeout).await?)
 }
 

@@ -254,8 +254,9 @@ impl Services {
     }
 
     pub(crate) async fn set_zone(&self, caller: &Caller, message: v1::SetZoneRequest) -> Answer<v1::Empty> {
-        if message.zone.trim().is_empty() {
-            return Err(Refused::invalid("zone", "is missing"));
+        // Each host has its own `localtime`.
+        if ["", "localtime"].contains(&message.zone.trim().to_ascii_lowercase().as_str()) {
+            return Err(Refused::invalid("zone", "must be a name such as Europe/Berlin"));
         }
         let set = Command::SetZone(fields::zone("zone", &message.zone, "")?);
         self.change(caller, Kind::SetZone, &message.idempotency_key, |_| Ok(set))

@@ -16,6 +16,8 @@ use crate::rpc::refused::Answer;
 
 /// Root can get another token at any time, so a copy of this one need not work for long.
 const VALID_MS: i64 = 24 * 3600 * 1000;
+/// A request for approval belongs to its token, which must outlast the rule's delay and a suspension of it.
+const VALID_UNDER_RULE_MS: i64 = 90 * VALID_MS;
 
 #[tonic::async_trait]
 impl RootLogin for Services {
@@ -36,12 +38,14 @@ impl Services {
         let hash = TokenHash::of(id, &secret).to_bytes();
         let made = self
             .change(coordinator, Kind::Access, &key, |state| {
+                let delay = state.approvals().map(|row| row.rule.delay.unwrap_or(0));
+                let valid = delay.map_or(VALID_MS, |delay| VALID_UNDER_RULE_MS.saturating_add(delay));
                 let spec = ApiTokenSpec {
                     token: id,
                     name: format!("root on {}", coordinator.name),
                     role: Role::Admin.as_str().to_owned(),
                     hash,
-                    expires: Some(self.now(state).plus(VALID_MS)),
+                    expires: Some(self.now(state).plus(valid)),
                 };
                 // ◆ The log refuses a token with such a row as a person of the two-person rule. Else root would be two people.
                 let access = TokenAccess {

@@ -188,7 +188,7 @@ impl Services {
     }
 }
 
-/// Whether neither another token nor single sign-on gives anybody the role admin. Sign-ins and root's tokens end within a day, so they do not count.
+/// Whether neither another token nor single sign-on gives anybody the role admin. Sign-ins and root's tokens expire, so they do not count.
 fn is_last_admin(state: &State, token: TokenId) -> bool {
     let is_lasting_admin = |id: TokenId| state.is_admin(id) && state.token_access(id).is_none();
     let mut others = state.tokens().iter().filter(|(id, _)| **id != token);
