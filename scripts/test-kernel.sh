@@ -24,8 +24,8 @@ does() {
 
 # is_healthy PATTERN…: `doctor` passes. Its checks run at once, so one may time out on the emulated processor; it then runs again.
 is_healthy() {
-    await 'the doctor passes' on kvm-1 'tresor doctor >/root/report || { cat /root/report; false; }'
-    does 'cat /root/report' "$@"
+    await 'the doctor passes' on kvm-1 'tresor doctor >report || { cat report; false; }'
+    does 'cat report' "$@"
 }
 
 # sets_up OPTIONS PATTERN…
@@ -84,12 +84,12 @@ back_up_guest() {
     protect web
     does 'tresor --json backup --item web' '"read":"changes"' '"consistency":"filesystem"'
     is_healthy 'it reads .*web.qcow2'
-    does 'virsh destroy web; tresor files get web /frozen --to /root/files; cat /root/files/frozen' freeze
+    does 'virsh destroy web; tresor files get web /frozen --to files; cat files/frozen' freeze
 }
 
 restore_guest() {
     does "qemu-io -c 'write -P 9 0 1M' $images/web.qcow2; tresor restore web --in-place"
-    does "qemu-img convert $images/web.qcow2 /root/back.raw; debugfs -R 'cat /frozen' /root/back.raw" freeze
+    does "qemu-img convert $images/web.qcow2 back.raw; debugfs -R 'cat /frozen' back.raw" freeze
     does 'tresor restore web --machine kvm-1:instant --start-now'
     guest_is_up instant
     does 'virsh qemu-monitor-command instant query-kvm; virsh destroy instant' '"enabled":true'

@@ -35,7 +35,7 @@ boot() {
     ip link set tap0 up master br0
     # With two emulated processors, the host has hung at the start of a KVM guest.
     qemu-system-x86_64 -accel tcg -cpu EPYC,+svm,+npt -smp 1 -m 4G -nodefaults -display none -serial "file:$WORK/console" \
-        -kernel "$image"/root/boot/vmlinuz-* -initrd "$image/initrd" -append "$options security=$1" \
+        -kernel "$image/vmlinuz" -initrd "$image/initrd" -append "$options security=$1" \
         -drive "file=$WORK/disk,format=raw,if=virtio,cache=unsafe" -drive "file=$WORK/second-disk,format=raw,if=virtio,cache=unsafe" \
         -device virtio-rng -netdev tap,id=lan,ifname=tap0,script=no,downscript=no -device virtio-net,netdev=lan,romfile= 2>"$WORK/qemu" &
     await 'kvm-1 has booted' on kvm-1 'systemctl is-active multi-user.target'

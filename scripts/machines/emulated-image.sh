@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes FOLDER/root and FOLDER/initrd, unless they are there: the host of systemd-image.sh with a kernel, AppArmor, SELinux, LVM and NFS.
+# Makes FOLDER/root with its kernel and initrd, unless they are there: the host of systemd-image.sh with a kernel, AppArmor, SELinux, LVM and NFS.
 #
 #   scripts/machines/emulated-image.sh FOLDER
 set -euo pipefail
@@ -20,4 +20,5 @@ echo kvm-amd >"$root/etc/modules-load.d/kvm.conf"
 chroot "$root" systemctl --quiet enable systemd-networkd
 chroot "$root" mktirfs -o /boot/initrd -m no -M no --include-modules=virtio_pci,virtio_blk,ext4 "$(ls "$root/lib/modules")"
 mv "$root/boot/initrd" "$out/initrd"
+cp "$root"/boot/vmlinuz-* "$out/vmlinuz"
 cp "$0" "$out/emulated-image.sh"

@@ -51,7 +51,7 @@ pub fn hint(error: &CliError, vault: &str) -> Option<String> {
         CliError::Process(_, Some(hint), ..) => Some((*hint).to_owned()),
         CliError::Process(_, None, source) => source.downcast_ref().and_then(of_join),
         CliError::Removed => Some(String::from(
-            "to join again, move its directory aside, and run `tresor setup --join HOST:PORT` or `tresor coordinator start --join …` with a new token",
+            "to join again, move its directory aside, and run `tresor setup --join HOST:PORT` or `tresor coordinator start --join … --token-file … --address …`",
         )),
         error => of_kind(error.failure(), vault),
     }

@@ -18,6 +18,7 @@ use std::sync::LazyLock;
 use rustix::fs::{Access, AtFlags, CWD, NFS_SUPER_MAGIC, accessat};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{self, CapabilitySet};
+use tresor_worker_host::blocking::on_own_thread;
 
 /// libvirt gives this directory to QEMU's user.
 const OF_QEMU: &str = "/var/lib/libvirt/qemu";
@@ -98,17 +99,15 @@ impl Owner {
 
     /// If the kernel refuses the id, the call keeps the process's own, and reports what the server denies.
     fn run<T: Send>(self, call: impl FnOnce() -> T + Send) -> T {
-        let span = tracing::Span::current();
         let switched = move || {
             let taken = thread::set_thread_res_gid(None, Gid::from_raw(self.gid), None)
                 .and_then(|()| thread::set_thread_res_uid(None, Uid::from_raw(self.uid), None));
             if let Err(error) = taken {
                 tracing::warn!(%error, uid = self.uid, "could not take the id of an image's owner");
             }
-            span.in_scope(call)
+            call()
         };
-        std::thread::scope(|scope| scope.spawn(switched).join())
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        on_own_thread(switched)
     }
 
     /// Lets a program run under this id.

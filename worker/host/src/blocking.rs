@@ -20,6 +20,13 @@ pub async fn blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'stat
     }
 }
 
+/// Runs `call` on a new thread, and blocks until that has ended. So the call may change its thread's credentials. A panic propagates.
+pub fn on_own_thread<T: Send>(call: impl FnOnce() -> T + Send) -> T {
+    let span = tracing::Span::current();
+    let ended = std::thread::scope(|scope| scope.spawn(|| span.in_scope(call)).join());
+    ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
 /// Like [`blocking`], but on a dedicated thread, so that a call that hangs does not starve the pool. Fails if no thread can be spawned.
 pub async fn alone<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> std::io::Result<T> {
     if tresor_runtime::is_simulated() {
