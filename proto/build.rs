@@ -83,6 +83,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "ItemLabels",
     ];
     let in_file = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default, deny_unknown_fields)]";
+    let in_report = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]";
     let printed = printed.map(|name| (name, "#[derive(serde::Serialize)]"));
     printed
         .into_iter()
@@ -96,6 +97,10 @@ fn main() -> Result<(), Box<dyn Error>> {
             ".tresor.v1.DevicePlan",
             "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]",
         )
+        // A standby's report has these as JSON.
+        .type_attribute(".tresor.v1.HostResources", in_report)
+        .type_attribute(".tresor.v1.HostNetwork", in_report)
+        .type_attribute(".tresor.v1.HostNetwork", "#[derive(PartialOrd, Ord)]")
         // `src/connections.rs` leaves the secrets out.
         .skip_debug([".tresor.v1.SecretConnection", ".tresor.v1.SetConnectionRequest"])
         .codec_path("crate::input_limits::protobuf::LimitedCodec")

@@ -65,6 +65,8 @@ pub mod provider;
 #[doc(hidden)]
 pub mod quantity;
 #[doc(hidden)]
+pub mod recovery_kit;
+#[doc(hidden)]
 mod released;
 pub mod row;
 pub mod rule;

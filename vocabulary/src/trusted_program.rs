@@ -26,6 +26,20 @@ pub fn find(kind: &str, folder: &Path, name: &str) -> Result<PathBuf, String> {
     Ok(file)
 }
 
+/// The names of the programs in a directory that [`find`] accepts, sorted.
+#[doc(hidden)]
+pub fn names(folder: &Path) -> Vec<String> {
+    let is_program = |name: &String| {
+        let file = find("program", folder, name).ok().and_then(|file| file.metadata().ok());
+        file.is_some_and(|file| file.is_file() && file.mode() & 0o111 != 0)
+    };
+    let entries = folder.read_dir().into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    let mut names = Vec::from_iter(names.filter(is_program));
+    names.sort();
+    names
+}
+
 /// Whether only root can change a file or replace a directory's entries. In a sticky directory, users can replace only their own.
 fn is_roots(owner: u32, mode: u32) -> bool {
     const STICKY_FOLDER: u32 = 0o041_000;

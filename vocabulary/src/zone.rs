@@ -42,6 +42,33 @@ pub fn find(name: &str) -> Result<TimeZone, UnknownZone> {
     }
 }
 
+/// The names that a person may choose from: `UTC`, and those of the form `Region/City`.
+#[doc(hidden)]
+pub fn names() -> &'static [String] {
+    const REGIONS: [&str; 9] = [
+        "Africa",
+        "America",
+        "Antarctica",
+        "Asia",
+        "Atlantic",
+        "Australia",
+        "Europe",
+        "Indian",
+        "Pacific",
+    ];
+    static NAMES: OnceLock<Vec<String>> = OnceLock::new();
+    NAMES.get_or_init(|| {
+        let mut names = Vec::from_iter(bundled().available().map(|name| name.as_str().to_owned()));
+        names.retain(|name| {
+            name.split_once('/')
+                .is_some_and(|(region, _)| REGIONS.contains(&region))
+        });
+        names.sort();
+        names.insert(0, String::from("UTC"));
+        names
+    })
+}
+
 /// Rewrites the UTC timestamps (ending in `Z`) in a text as local times with an offset: `2026-03-11T02:30:00+01:00`.
 /// Without a known zone they stay unchanged. Fractions of seconds keep their digits, so that columns stay aligned.
 pub fn in_zone(text: &str, zone: &str) -> String {

@@ -158,7 +158,7 @@ impl Host {
             let inventory = v1::ReportMachinesRequest {
                 life: life.clone(),
                 machines: machines.collect(),
-                drill_memory: 0,
+                ..Default::default()
             };
             let result = self.agent.report_machines(inventory).await;
             self.count(result, |_| {});

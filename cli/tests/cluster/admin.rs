@@ -138,6 +138,10 @@ played! {
     end_session(EndSessionRequest) -> Empty;
     begin_sign_in(BeginSignInRequest) -> BeginSignInResponse;
     finish_sign_in(FinishSignInRequest) -> NewToken;
+    create_sign_in_link(CreateSignInLinkRequest) -> SignInLink;
+    redeem_sign_in_link(RedeemSignInLinkRequest) -> NewToken;
+    list_key_managers(ListKeyManagersRequest) -> ListKeyManagersResponse;
+    get_site_resources(GetSiteResourcesRequest) -> SiteResources;
     get_sign_in(GetSignInRequest) -> SignIn;
     set_sign_in(SetSignInRequest) -> SignIn;
     allow_group(AllowGroupRequest) -> SignIn;

@@ -21,6 +21,7 @@ pub fn of(state: &State, vault: VaultId, zone: &TimeZone, now: Time) -> v1::Vaul
         .ended_forgotten_before()
         .map_or(window, |forgotten| forgotten.max(window));
     let mut uploads = BTreeMap::new();
+    let (mut bytes_read, mut bytes_new) = (0_u64, 0_u64);
     for (ended, id) in state.ended_since(since) {
         let Some(job) = state.jobs().get(&id).filter(|job| job.spec.vault == vault) else {
             continue;
@@ -28,6 +29,10 @@ pub fn of(state: &State, vault: VaultId, zone: &TimeZone, now: Time) -> v1::Vaul
         if job.spec.work.is_backup() || matches!(job.spec.work, Work::BackupCopy(_)) {
             let bytes: &mut u64 = uploads.entry(day_of(ended)).or_default();
             *bytes = bytes.saturating_add(job.counts.bytes_stored);
+            if day_of(ended) != day_of(since) {
+                bytes_read = bytes_read.saturating_add(job.counts.bytes_read);
+                bytes_new = bytes_new.saturating_add(job.counts.bytes_new);
+            }
         }
     }
     uploads.remove(&day_of(since));
@@ -38,7 +43,11 @@ pub fn of(state: &State, vault: VaultId, zone: &TimeZone, now: Time) -> v1::Vaul
             day: day.to_string(),
             bytes: uploads.get(&day).copied().unwrap_or(0),
         });
-    v1::VaultGrowth { days: days.collect() }
+    v1::VaultGrowth {
+        days: days.collect(),
+        bytes_read,
+        bytes_new,
+    }
 }
 
 #[cfg(test)]

@@ -5,10 +5,12 @@ use tresor_coordinator_state::damage::{Cause, DamageEntry};
 use tresor_coordinator_state::stores::Store;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::VaultId;
+use tresor_vocabulary::values::Cure;
 use tresor_vocabulary::{human, shell};
 
 use crate::error::shown;
 use crate::fields::{span_text, time_text};
+use crate::status::warnings::Warnings;
 
 pub(crate) fn scrubs(state: &State, id: VaultId) -> Vec<v1::StoreScrub> {
     let of_store = |(number, url): (u16, &str)| {
@@ -34,7 +36,7 @@ pub(crate) fn scrubs(state: &State, id: VaultId) -> Vec<v1::StoreScrub> {
             millionths: scrub.millionths(),
             bytes_read: scrub.bytes,
             read_at: time_text(read_at),
-            summary: format!("store {number}: {progress}; {whole}"),
+            summary: format!("store {}: {progress}; {whole}", human::url(url)),
         }
     };
     state.stores_of(id).into_iter().map(of_store).collect()
@@ -54,7 +56,7 @@ pub(crate) fn has_unconfirmed_damage(state: &State, id: VaultId, store: u16) -> 
 }
 
 /// Warns of the entries of damage tables that the verdict does not show.
-pub(crate) fn warnings(state: &State, said: &mut Vec<String>) {
+pub(crate) fn warnings(state: &State, said: &mut Warnings) {
     for (name, id) in state.vaults_by_name() {
         if crate::verdict::is_damaged(state, id) || !state.has_damage_tables() {
             continue;
@@ -75,7 +77,7 @@ pub(crate) fn warnings(state: &State, said: &mut Vec<String>) {
                 .iter()
                 .find(|entry| entry.store == number && entry.is_damage() && !is_healed(entry));
             if let Some(entry) = entry.filter(|_| !is_suspected) {
-                said.push(format!(
+                said.push_with((Cure::VerifyData, name), format!(
                     "Store {} of vault {name} has damage in {}, but no point is known to be lost. Run: tresor vault verify {vault} --level all. If the damage stays, first run: tresor vault sweep {vault} --now. A pack with a destroyed header stays until its points have expired.",
                     shown(url), entry.objects.first().map_or("packs", String::as_str)));
             }

@@ -444,6 +444,15 @@ pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Mach
     machines
 }
 
+/// How many of those VMs are new.
+pub(crate) fn count_new(state: &State, presence: &Presence) -> u64 {
+    let is_new = |(machine, at, seen): &(MachineId, WorkerId, &ReportedVm)| {
+        let worker = state.workers().get(at);
+        worker.is_some_and(|worker| ProtectionStatus::of(state, *machine, seen, worker) == ProtectionStatus::New)
+    };
+    presence.machines().all().filter(is_new).count() as u64
+}
+
 fn message(
     state: &State,
     machine: MachineId,

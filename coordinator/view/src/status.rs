@@ -8,6 +8,7 @@ mod history;
 mod space;
 mod stores;
 mod unfinished;
+pub(crate) mod warnings;
 
 use std::collections::BTreeSet;
 
@@ -107,6 +108,7 @@ impl Census {
             causes: self.causes.clone(),
             nights: self.history.nights().to_vec(),
             silent: self.silent,
+            new_machines: self.new_machines,
             tonight: Some(self.tonight.clone()),
             ..v1::StatusReport::default()
         };

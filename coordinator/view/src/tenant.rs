@@ -48,6 +48,7 @@ macro_rules! rules {
 rules! { tenant, m;
     who_am_i: WhoAmIRequest => Ok(()),
     start_session: StartSessionRequest => Ok(()),
+    create_sign_in_link: CreateSignInLinkRequest => Ok(()),
     end_session: EndSessionRequest => Ok(()),
     get_status: GetStatusRequest => Ok(()),
     list_vaults: ListVaultsRequest => Ok(()),

@@ -4,23 +4,15 @@
 //! at its line. The alphabet is Crockford's base 32: case is ignored, and O, I and L count as digits. The key encodes a version, the vault's id and
 //! the secret of the kit's slot. The name, the stores and the header's hash only help people to find the vault.
 
-use tresor_vocabulary::ids::{VaultId, hex, unhex};
+use tresor_vocabulary::ids::{VaultId, unhex};
+use tresor_vocabulary::recovery_kit::{ALPHABET, CHECK_CHARS, KitPage, LINE_CHARS, LINES, PAYLOAD_LEN, VERSION, check};
 use zeroize::Zeroizing;
 
 use super::{Key, KeyError, Unlock};
 use crate::bounds::{SHORT_TEXT_MAX, STORES_MAX, URL_MAX};
 
-const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
-const VERSION: u8 = 1;
-/// Version, vault id, secret, and a zero that fills the last line.
-const PAYLOAD_LEN: usize = 1 + 16 + 32 + 1;
-const LINES: usize = 4;
-const LINE_CHARS: usize = PAYLOAD_LEN * 8 / 5 / LINES;
-const CHECK_CHARS: usize = 5;
 /// Maximum length of a kit's text, bytes.
 const TEXT_MAX: usize = 256 << 10;
-
-const _: () = assert!(LINE_CHARS * LINES * 5 == PAYLOAD_LEN * 8);
 
 /// A printable secret that opens a vault, with hints for finding the vault.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,64 +43,22 @@ impl RecoveryKit {
 
     /// The text to print.
     pub fn to_text(&self) -> Zeroizing<String> {
-        let mut text = Zeroizing::new(String::with_capacity(4096));
-        text.push_str("TRESOR RECOVERY KIT\n\n");
-        text.push_str(
-            "Whoever has this page can read the vault's backups. Without it, and without every other key of the\n",
-        );
-        text.push_str(
-            "vault, nobody can, not even its makers. Print it, keep it apart from the backups, try it once.\n\n",
-        );
-        let mut field = |name: &str, value: &str| {
-            text.push_str(name);
-            text.push_str(": ");
-            // The parser reads line by line, so a value must not contain line breaks.
-            text.extend(value.chars().filter(|c| !c.is_control()));
-            text.push('\n');
+        let page = KitPage {
+            vault: self.vault,
+            vault_name: &self.vault_name,
+            slot: &self.slot,
+            header_hash: self.header_hash,
+            stores: &self.stores,
+            endpoints: &self.endpoints,
+            made_at: &self.made_at,
+            secret: self.secret.expose(),
         };
-        field("Vault name", &self.vault_name);
-        field("Vault id", &self.vault.to_string());
-        if let Some(hash) = &self.header_hash {
-            field("Header", &hex(hash));
-        }
-        for store in &self.stores {
-            field("Store", store);
-        }
-        for endpoint in &self.endpoints {
-            field("Endpoint", endpoint);
-        }
-        field("Key slot", &self.slot);
-        field("Made", &self.made_at);
-        text.push_str("\nTo recover, give this text to tresor, or type the four lines of the key.\n\n");
-        let symbols = symbols(&self.payload());
-        for line in 0..LINES {
-            text.push_str("Key ");
-            text.push(char::from(b'1' + line as u8));
-            text.push(':');
-            let data = &symbols[line * LINE_CHARS..(line + 1) * LINE_CHARS];
-            let check = check(&symbols[..(line + 1) * LINE_CHARS]);
-            for (at, symbol) in data.iter().chain(&check).enumerate() {
-                if at % 5 == 0 {
-                    text.push(if at == 0 { ' ' } else { '-' });
-                }
-                text.push(char::from(ALPHABET[usize::from(*symbol)]));
-            }
-            text.push('\n');
-        }
-        text
+        page.to_text()
     }
 
     /// Parses a kit's text, or only the lines of its key. Case, spaces and hyphens do not matter. An error names the wrong line.
     pub fn from_text(text: &str) -> Result<Self, KeyError> {
         Self::parse(text).map_err(|why| KeyError::File(String::from("recovery kit"), why))
-    }
-
-    fn payload(&self) -> Zeroizing<[u8; PAYLOAD_LEN]> {
-        let mut payload = Zeroizing::new([0; PAYLOAD_LEN]);
-        payload[0] = VERSION;
-        payload[1..17].copy_from_slice(&self.vault.0);
-        payload[17..49].copy_from_slice(self.secret.expose());
-        payload
     }
 
     fn parse(text: &str) -> Result<Self, String> {
@@ -227,13 +177,6 @@ fn read_symbols(text: &str) -> Result<Zeroizing<Vec<u8>>, char> {
     Ok(symbols)
 }
 
-/// Bytes as groups of five bits, highest first.
-fn symbols(payload: &[u8; PAYLOAD_LEN]) -> Zeroizing<Vec<u8>> {
-    let bit = |at: usize| payload[at / 8] >> (7 - at % 8) & 1;
-    let symbol = |at: usize| (0..5).fold(0, |symbol, n| symbol << 1 | bit(at * 5 + n));
-    Zeroizing::new((0..LINES * LINE_CHARS).map(symbol).collect())
-}
-
 fn bytes(symbols: &[u8]) -> Zeroizing<[u8; PAYLOAD_LEN]> {
     let bit = |at: usize| symbols[at / 5] >> (4 - at % 5) & 1;
     let mut payload = Zeroizing::new([0; PAYLOAD_LEN]);
@@ -241,14 +184,6 @@ fn bytes(symbols: &[u8]) -> Zeroizing<[u8; PAYLOAD_LEN]> {
         *byte = (0..8).fold(0, |byte, n| byte << 1 | bit(at * 8 + n));
     }
     payload
-}
-
-/// 25 bits of a hash of all symbols up to the end of this line.
-fn check(symbols: &[u8]) -> [u8; CHECK_CHARS] {
-    let mut hasher = blake3::Hasher::new_derive_key("tresor v1 recovery kit line");
-    hasher.update(symbols);
-    let hash = hasher.finalize();
-    std::array::from_fn(|at| hash.as_bytes()[at] & 31)
 }
 
 #[cfg(test)]

@@ -193,7 +193,7 @@ async fn a_release_that_both_sites_want() -> Verdict {
         run = world.sites[B].run().await;
     }
     world.has_one_copy().await?;
-    assert!(why_halted(&run).starts_with("claim the vault"), "{run:#?}");
+    assert!(why_halted(&run).starts_with("take the vault over"), "{run:#?}");
     world.sites[B].cancel().await;
     world.settle(A).await?;
     world.write(A).await;

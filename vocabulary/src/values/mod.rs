@@ -54,6 +54,7 @@ macro_rules! closed_set {
 mod audit;
 mod cluster;
 mod conditions;
+mod cures;
 mod jobs;
 mod protection;
 mod recovery;
@@ -63,6 +64,7 @@ mod vaults;
 pub use audit::*;
 pub use cluster::*;
 pub use conditions::*;
+pub use cures::*;
 pub use jobs::*;
 pub use protection::*;
 pub use recovery::*;

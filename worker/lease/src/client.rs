@@ -532,7 +532,20 @@ impl<C: Channels> Coordinator for Client<C> {
         machines: &[DiscoveredVm],
         drill_memory: u64,
     ) -> Result<Vec<(MachineId, ItemId)>, CallError> {
-        let message = wire::machine::report_machines(life, machines, drill_memory);
+        self.report_host(life, machines, drill_memory, None).await
+    }
+
+    async fn report_host(
+        &self,
+        life: Life,
+        machines: &[DiscoveredVm],
+        drill_memory: u64,
+        inventory: Option<v1::HostInventory>,
+    ) -> Result<Vec<(MachineId, ItemId)>, CallError> {
+        let message = v1::ReportMachinesRequest {
+            inventory,
+            ..wire::machine::report_machines(life, machines, drill_memory)
+        };
         wire::machine::forget(one_try!(self, CALL, report_machines(message))?)
     }
 

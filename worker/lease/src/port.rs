@@ -634,6 +634,18 @@ pub trait Coordinator: Send + Sync + 'static {
         drill_memory: u64,
     ) -> Result<Vec<(MachineId, ItemId)>, CallError>;
 
+    /// As [`Self::report_machines`], with the host's networks, storage and hooks.
+    #[doc(hidden)]
+    async fn report_host(
+        &self,
+        life: Life,
+        machines: &[DiscoveredVm],
+        drill_memory: u64,
+        _inventory: Option<v1::HostInventory>,
+    ) -> Result<Vec<(MachineId, ItemId)>, CallError> {
+        self.report_machines(life, machines, drill_memory).await
+    }
+
     /// Asks whether a backup may read this host's copy of an item's VM. An older coordinator answers [`Kind::Unsupported`].
     async fn confirm_source(
         &self,

@@ -108,7 +108,7 @@ impl SiteHost<'_> {
         let despite_silence =
             self.work.operation(SiteTask::Autostart) == SiteOperation::Autostart { despite_silence: true };
         let why = match () {
-            () if stores.iter().any(|store| store.outranks) => Some("another site has claimed the vault"),
+            () if stores.iter().any(|store| store.outranks) => Some("another site has taken the vault over"),
             () if is_silent && !despite_silence => {
                 Some("the other site's store is silent; if that site does not run it, use `tresor recovery continue`")
             }

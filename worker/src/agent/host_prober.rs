@@ -315,6 +315,7 @@ impl HostProber {
                 let target = (machine, MachineId::random());
                 let mut restore = VmRestore::read(config, &reader, &manifest, target, &to, replaces).await?;
                 plan.memory = Some(restore.memory());
+                plan.networks = restore.networks();
                 plan.memory_free = tresor_worker_drill::host::memory("MemAvailable").ok();
                 restore.check().await?;
                 restore.keep_disks(spared.kept);

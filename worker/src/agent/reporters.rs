@@ -1,11 +1,12 @@
 //! Starts the tasks that report this host's VMs and faults for one incarnation of the worker.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use tokio_util::task::AbortOnDropHandle;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::values::WorkerFaultKind;
-use tresor_worker_hypervisor::live::discover;
+use tresor_worker_hypervisor::live::{discover, hooks};
 use tresor_worker_hypervisor::processes::Processes;
 use tresor_worker_peers::slots::Slots;
 use tresor_worker_provider::discovery::Discovery;
@@ -36,8 +37,12 @@ pub(super) fn start(
         let metrics = Arc::clone(&config.metrics);
         let memory = config.drills.as_ref().map_or(0, |drills| drills.memory);
         let changed = Arc::clone(&processes.vms_changed);
+        let hooks = config
+            .drills
+            .as_ref()
+            .map_or(Path::new(hooks::FOLDER), |drills| &drills.hooks);
         let reporting = discover::report_scans(
-            hypervisor,
+            (hypervisor, hooks.to_owned()),
             Arc::clone(coordinator),
             life,
             memory,

@@ -50,6 +50,7 @@ pub struct Services {
     pub(crate) traces: Arc<Traces>,
     /// Pending host probes.
     pub(crate) looks: Arc<HostProbes>,
+    pub(crate) resources: Arc<super::resources::Resources>,
     pub(crate) previews: Arc<super::admin::mass_restores::PreviewAnswers>,
     /// The digest of the connections that each worker uses, by its last heartbeat.
     pub(crate) connection_digests: Arc<Mutex<BTreeMap<tresor_vocabulary::ids::WorkerId, u64>>>,
@@ -91,6 +92,7 @@ impl Services {
             turn: Arc::default(),
             traces: Arc::default(),
             looks: Arc::default(),
+            resources: Arc::default(),
             previews: Arc::default(),
             connection_digests: Arc::default(),
             census: Arc::default(),

@@ -64,6 +64,13 @@ impl KeyLoans {
         self.vaults.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The key managers of this host.
+    pub(crate) async fn installed(&self) -> Vec<String> {
+        let directory = self.programs.directory.clone();
+        let names = tresor_runtime::spawn_blocking(move || tresor_vocabulary::trusted_program::names(&directory));
+        names.await.unwrap_or_default()
+    }
+
     pub(crate) async fn turn(&self, vault: VaultId) -> OwnedMutexGuard<()> {
         let turn = Arc::clone(&self.vaults().entry(vault).or_default().turn);
         turn.lock_owned().await

@@ -38,6 +38,7 @@ pub mod peer;
 mod permissions;
 mod reflection;
 mod refused;
+mod resources;
 pub mod server;
 mod tickets;
 mod traces;

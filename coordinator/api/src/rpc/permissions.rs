@@ -213,6 +213,7 @@ mod tests {
                     "VerifyAudit",
                     "StartSession",
                     "EndSession",
+                    "CreateSignInLink",
                 ];
                 let nodes = [
                     "/tresor.v1.Peer/",

@@ -179,7 +179,7 @@ impl SiteView<'_> {
         let there = peer(self.state, self.vault, self.site).and_then(|(_, store)| self.site.stores.get(&store.url));
         let why = match there {
             Some(store) if !store.outranks => return Ok(()),
-            Some(_) => "the other site has claimed the vault",
+            Some(_) => "the other site has taken the vault over",
             None => "the other site's store is silent",
         };
         Err(Pending::Failed(format!(

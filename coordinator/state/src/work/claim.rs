@@ -41,7 +41,7 @@ impl JobKind for ClaimJob {
     }
 
     fn describe(&self, _: &State, names: &JobSubjectNames) -> String {
-        format!("makes or claims vault {}", names.vault)
+        format!("creates or takes over vault {}", names.vault)
     }
 
     fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {

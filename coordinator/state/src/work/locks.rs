@@ -116,7 +116,7 @@ impl JobKind for LocksJob {
             LockTask::Round(_) | LockTask::Lock(..) => "extends locks",
             _ => "checks locks",
         };
-        format!("{does} in store {} of vault {}", self.store, names.vault)
+        format!("{does} in a store of vault {}", names.vault)
     }
 
     fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {

@@ -18,7 +18,11 @@ pub(crate) fn message(state: &State, item: &Item, condition: Condition) -> v1::C
         state: condition.reason.state().into(),
         reason: condition.reason.into(),
         evidence_at: time_text(condition.evidence_at),
-        why: why(&vault_of(state, item, condition), condition),
+        why: why(
+            &vault_of(state, item, condition),
+            store_of(state, item, condition),
+            condition,
+        ),
         cure: cure(state, item, condition),
     }
 }
@@ -33,8 +37,17 @@ fn vault_of(state: &State, item: &Item, condition: Condition) -> String {
     convert::vault_name(state, rule.map_or(item.spec.vault, |rule| rule.vault))
 }
 
-fn why(vault: &str, condition: Condition) -> String {
-    let store = format!("store {} of vault {vault}", condition.store.unwrap_or_default());
+/// The store that a condition is about, by its part in the vault.
+fn store_of(state: &State, item: &Item, condition: Condition) -> &'static str {
+    match state.stores().get(&item.spec.vault).filter(|row| !row.is_alone()) {
+        None => "the store",
+        Some(row) if condition.store.is_none_or(|store| store == row.main) => "the main store",
+        Some(_) => "a replica",
+    }
+}
+
+fn why(vault: &str, store: &str, condition: Condition) -> String {
+    let store = format!("{store} of vault {vault}");
     match condition.reason {
         Reason::PointCurrent => "the newest point is current".into(),
         Reason::NoPoint => "there is no point".into(),

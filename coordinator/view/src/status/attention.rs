@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use tresor_coordinator_leader::gateways::vaults_without_gateway;
 use tresor_coordinator_leader::placement;
+use tresor_coordinator_state::channels::ReportKey;
 use tresor_coordinator_state::command::{VaultOrigin, Work};
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::rows::{JobState, VaultState};
@@ -11,9 +12,10 @@ use tresor_coordinator_state::work::InstantRestoreJob;
 use tresor_coordinator_state::{FOUNDED_AGAIN, ITEMS_MAX, State, VAULT_POINTS_MAX};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{JobId, VaultId, WorkerId};
-use tresor_vocabulary::values::{CoordinatorRole, WorkerState};
+use tresor_vocabulary::values::{CoordinatorRole, Cure, WorkerState};
 use tresor_vocabulary::{failure, human};
 
+use super::warnings::{Warning, WarningTopic, Warnings};
 use super::{CLOCK_MS, ClusterView, Items, Notes, duplicates, space, stores, unfinished};
 use crate::convert;
 use crate::disk_coverage::{self, Finding};
@@ -44,31 +46,13 @@ pub(super) fn hosts(state: &State) -> BTreeSet<&str> {
         .collect()
 }
 
-/// The topic of a warning.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum WarningTopic {
-    /// [`Causes`](super::causes::Causes) merges these into one cause per vault.
-    Damage,
-    /// A store that makes the verdict "not safe".
-    Danger,
-    Vault,
-    Store,
-    Cluster,
-    /// Hosts with an offline or missing worker. [`Causes`](super::causes::Causes) reports the same, item by item.
-    Host,
-    /// Jobs that wait.
-    Wait,
-    /// [`Causes`](super::causes::Causes) reports the same, with the items.
-    Quota,
-}
-
 /// All warnings, each with its topic.
-pub(super) fn told(seen: ClusterView<'_>, items: &Items) -> Vec<(WarningTopic, String)> {
+pub(super) fn told(seen: ClusterView<'_>, items: &Items) -> Vec<Warning> {
     let mut all = Vec::new();
-    let mut tell = |about: WarningTopic, say: &dyn Fn(&mut Vec<String>)| {
-        let mut said = Vec::new();
+    let mut tell = |about: WarningTopic, say: &dyn Fn(&mut Warnings)| {
+        let mut said = Warnings::of(about);
         say(&mut said);
-        all.extend(said.into_iter().map(|sentence| (about, sentence)));
+        all.extend(said.finish());
     };
     tell(WarningTopic::Damage, &|said| damage(seen, items, said));
     tell(WarningTopic::Damage, &|said| verified(seen, said));
@@ -101,8 +85,8 @@ pub(super) fn told(seen: ClusterView<'_>, items: &Items) -> Vec<(WarningTopic, S
     all
 }
 
-pub(super) fn sentences(told: Vec<(WarningTopic, String)>, items: &Items) -> Vec<String> {
-    let mut said: Vec<String> = told.into_iter().map(|(_, sentence)| sentence).collect();
+pub(super) fn sentences(told: Vec<Warning>, items: &Items) -> Vec<String> {
+    let mut said: Vec<String> = told.into_iter().map(|warning| warning.text).collect();
     for (what, notes) in [
         ("late", &items.late),
         ("never", &items.never),
@@ -156,7 +140,7 @@ pub(super) fn damaged_items(items: &Items) -> Option<String> {
     })
 }
 
-fn damage(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
+fn damage(seen: ClusterView<'_>, items: &Items, said: &mut Warnings) {
     said.extend(damaged_items(items));
     for (name, id) in seen.state.vaults_by_name() {
         let harmed = seen.state.points_in(id).harmed;
@@ -176,7 +160,7 @@ fn damage(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
 }
 
 /// Warns of verify errors that no later verify has cleared.
-fn verified(seen: ClusterView<'_>, said: &mut Vec<String>) {
+fn verified(seen: ClusterView<'_>, said: &mut Warnings) {
     for (name, id) in seen.state.vaults_by_name() {
         if let Some(verified) = seen.state.found_wrong(id) {
             let things = if verified.findings == 1 { "thing" } else { "things" };
@@ -190,17 +174,19 @@ fn verified(seen: ClusterView<'_>, said: &mut Vec<String>) {
 }
 
 /// The warnings about suspect items, or all others.
-fn intruders(seen: ClusterView<'_>, of_items: bool, said: &mut Vec<String>) {
+fn intruders(seen: ClusterView<'_>, of_items: bool, said: &mut Warnings) {
     let mut warnings = crate::intruder::warnings(seen.state, seen.now);
-    warnings
-        .retain(|warning| matches!(warning.key, tresor_coordinator_state::channels::ReportKey::Suspect(_)) == of_items);
+    warnings.retain(|warning| matches!(warning.key, ReportKey::Suspect(_)) == of_items);
     for alike in warnings.chunk_by(|a, b| a.note.thing == b.note.thing) {
         let (named, rest) = alike.split_at(alike.len().min(NAMED_MAX));
-        said.extend(
-            named
-                .iter()
-                .map(|warning| format!("{}. {}", warning.note.why, warning.note.hint)),
-        );
+        for warning in named {
+            let text = format!("{}. {}", warning.note.why, warning.note.hint);
+            match warning.key {
+                ReportKey::Locks(..) => said.push_with((Cure::SetLocks, &warning.note.vault), text),
+                ReportKey::Request(_) => said.push_with((Cure::ShowApprovals, ""), text),
+                _ => said.push(text),
+            }
+        }
         let names = listed(rest.iter().map(|warning| warning.note.name.as_str()));
         said.extend(
             rest.first()
@@ -209,20 +195,20 @@ fn intruders(seen: ClusterView<'_>, of_items: bool, said: &mut Vec<String>) {
     }
 }
 
-fn many_places(seen: ClusterView<'_>, said: &mut Vec<String>) {
+fn many_places(seen: ClusterView<'_>, said: &mut Warnings) {
     for (name, id) in seen.state.vaults_by_name() {
         if !seen.state.known_damage(id).is_exact() {
-            said.push(format!(
+            said.push_with((Cure::VerifyData, name), format!(
                 "Vault {name} has many damaged places, so backups also store again what lies between them. Check its store, then run: tresor vault verify {name} --level all"
             ));
         }
     }
 }
 
-fn clock(seen: ClusterView<'_>, said: &mut Vec<String>) {
+fn clock(seen: ClusterView<'_>, said: &mut Warnings) {
     let stopped = seen.state.marks().expiry_stopped;
     if stopped == Some(FOUNDED_AGAIN) {
-        said.push(String::from(
+        said.push_with((Cure::ConfirmClock, ""), String::from(
             "The cluster was recovered after a loss. Nothing expires until a person has checked its policies and holds, and runs: tresor cluster confirm-clock",
         ));
     } else if seen.presence.is_of_home() {
@@ -239,13 +225,13 @@ fn clock(seen: ClusterView<'_>, said: &mut Vec<String>) {
             ));
         }
     } else if let Some(step) = stopped.filter(|_| seen.state.has_only_rested()) {
-        said.push(format!(
+        said.push_with((Cure::ConfirmClock, ""), format!(
             "The cluster was off for {}, and nothing expires until its clocks have agreed for a day. If you know that the time is right, run: tresor cluster confirm-clock",
             span_in_words(step)
         ));
     } else if let Some(step) = stopped {
         let direction = if step < 0 { "back" } else { "ahead" };
-        said.push(format!(
+        said.push_with((Cure::ConfirmClock, ""), format!(
             "The clock of the leader jumped {direction} by {}. Nothing expires until a person has checked the clock, and runs: tresor cluster confirm-clock",
             span_in_words(step.saturating_abs())
         ));
@@ -253,19 +239,22 @@ fn clock(seen: ClusterView<'_>, said: &mut Vec<String>) {
 }
 
 /// An unsafe item has its own cause, so its disks are left out here.
-fn disks(seen: ClusterView<'_>, said: &mut Vec<String>) {
+fn disks(seen: ClusterView<'_>, said: &mut Warnings) {
     let mut found = disk_coverage::all_findings(seen.state, |_| true);
     found.retain(|(_, finding)| !matches!(finding, Finding::Lacking(_)));
     for (item, finding) in found.iter().take(NAMED_MAX) {
         let name = convert::item_name(seen.state, *item);
-        said.push(format!("Item {name}: {}", finding.text(seen.state, *item)));
+        said.push_with(
+            (Cure::EditItem, &item.to_string()),
+            format!("Item {name}: {}", finding.text(seen.state, *item)),
+        );
     }
     if found.len() > NAMED_MAX {
         said.push(format!("More disks of VMs need a look: {}.", found.len() - NAMED_MAX));
     }
 }
 
-fn vaults(seen: ClusterView<'_>, said: &mut Vec<String>) {
+fn vaults(seen: ClusterView<'_>, said: &mut Warnings) {
     let mut secrets = seen
         .state
         .machines()
@@ -282,8 +271,9 @@ fn vaults(seen: ClusterView<'_>, said: &mut Vec<String>) {
         let Some(vault) = state.vaults().get(&id) else {
             continue;
         };
-        said.extend(crate::sites::attention(seen, id));
-        said.extend(
+        said.extend_with((Cure::ShowPlan, name), crate::sites::attention(seen, id));
+        said.extend_with(
+            (Cure::CheckKeys, name),
             crate::keys::warnings(state, seen.presence, id)
                 .iter()
                 .map(ToString::to_string),
@@ -299,21 +289,25 @@ fn vaults(seen: ClusterView<'_>, said: &mut Vec<String>) {
         match vault.state {
             VaultState::Claiming => match state.open_upkeep(id, true) {
                 // The job failed permanently, or was cancelled.
-                None => said.push(match failed_claim(state, id) {
-                    Some((job, why)) => {
-                        format!("Could not make vault {name}: {why}. Solve this, then run: tresor job retry {job}")
-                    }
-                    None => format!("Vault {name} was not made. Run `tresor vault remove {name}`, and make it again"),
-                }),
+                None => match failed_claim(state, id) {
+                    Some((job, why)) => said.push_with(
+                        (Cure::ShowJob, &job.to_string()),
+                        format!("Could not make vault {name}: {why}. Solve this, then run: tresor job retry {job}"),
+                    ),
+                    None => said.push_with(
+                        (Cure::ShowVault, name),
+                        format!("Vault {name} was not made. Run `tresor vault remove {name}`, and make it again"),
+                    ),
+                },
                 Some(job) => {
                     // After a cluster recovery, a vault may be claimed long after it was created.
                     let since = state.jobs().get(&job).map_or(vault.added, |job| job.created);
                     let made = match vault.spec.origin {
                         VaultOrigin::Make => "made",
-                        VaultOrigin::TakeOver => "claimed",
+                        VaultOrigin::TakeOver => "taken over",
                     };
                     if seen.now.since(since) >= MAKING_MS {
-                        said.push(format!(
+                        said.push_with((Cure::ShowJob, &job.to_string()), format!(
                             "Vault {name} is still being {made} after {}: tresor explain job {job}",
                             span_in_words(seen.now.since(since))
                         ));
@@ -337,7 +331,7 @@ fn vaults(seen: ClusterView<'_>, said: &mut Vec<String>) {
                     let why = state
                         .open_upkeep(id, false)
                         .map(|job| format!(": tresor explain job {job}"));
-                    said.push(format!(
+                    said.push_with((Cure::ShowJobs, name), format!(
                         "The catalogue of vault {name} has lacked newer changes for {}. You would lose them together with the coordinators{}",
                         span_in_words(seen.now.since(since)),
                         why.unwrap_or_default()
@@ -364,7 +358,7 @@ fn failed_claim(state: &State, vault: VaultId) -> Option<(JobId, String)> {
     Some((*id, why))
 }
 
-fn coordinators(seen: ClusterView<'_>, said: &mut Vec<String>) {
+fn coordinators(seen: ClusterView<'_>, said: &mut Warnings) {
     let silent: Vec<&v1::Coordinator> = seen.coordinators.iter().filter(|node| !node.reachable).collect();
     if !silent.is_empty() {
         let voters = seen
@@ -421,7 +415,7 @@ fn clock_is_off(what: &str, name: &str, clock_ms: i64) -> String {
     )
 }
 
-fn workers(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
+fn workers(seen: ClusterView<'_>, items: &Items, said: &mut Warnings) {
     let ClusterView { state, presence, .. } = seen;
     let mut ready = 0;
     for (name, id) in state.workers_by_name() {
@@ -466,7 +460,7 @@ fn workers(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
 }
 
 /// Warns of offline workers, and of disks on hosts without a worker.
-fn hosts_away(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
+fn hosts_away(seen: ClusterView<'_>, items: &Items, said: &mut Warnings) {
     let ClusterView { state, presence, .. } = seen;
     let is_silent = |id: &WorkerId| {
         let row = state.workers().get(id);
@@ -494,7 +488,7 @@ fn hosts_away(seen: ClusterView<'_>, items: &Items, said: &mut Vec<String>) {
 }
 
 /// Warns of instant recoveries that failed to finish writing their disks.
-fn machines(seen: ClusterView<'_>, said: &mut Vec<String>) {
+fn machines(seen: ClusterView<'_>, said: &mut Warnings) {
     let jobs = seen.state.open_jobs();
     for (id, job) in jobs.filter_map(|id| Some((id, seen.state.jobs().get(&id)?))) {
         let Work::StartMachine(InstantRestoreJob { host, machine, .. }) = &job.spec.work else {
@@ -503,16 +497,19 @@ fn machines(seen: ClusterView<'_>, said: &mut Vec<String>) {
         let failure = job.attempts.last().and_then(|attempt| attempt.failure.as_ref());
         // If the worker was lost, the next one resumes the job.
         if let Some(failure) = failure.filter(|failure| failure.kind != failure::Kind::Lost) {
-            said.push(format!(
-                "VM {} on {host} does not have all of its disks yet: {} (tresor job show {id})",
-                machine.name,
-                shown(&failure.message)
-            ));
+            said.push_with(
+                (Cure::ShowJob, &id.to_string()),
+                format!(
+                    "VM {} on {host} does not have all of its disks yet: {} (tresor job show {id})",
+                    machine.name,
+                    shown(&failure.message)
+                ),
+            );
         }
     }
 }
 
-fn waiting(seen: ClusterView<'_>, said: &mut Vec<String>) {
+fn waiting(seen: ClusterView<'_>, said: &mut Warnings) {
     let mut waiting = seen.state.open_jobs().filter(|id| {
         let job = seen.state.jobs().get(id);
         let since = job.and_then(|job| placement::kept_waiting_since(seen.state, seen.plans, job, seen.now));
@@ -521,24 +518,27 @@ fn waiting(seen: ClusterView<'_>, said: &mut Vec<String>) {
     if let Some(first) = waiting.next() {
         let count = 1 + waiting.count();
         let (jobs, have) = if count == 1 { ("job", "has") } else { ("jobs", "have") };
-        said.push(format!(
-            "{count} {jobs} {have} waited for over {}: tresor explain job {first}",
-            span_in_words(WAITING_MS)
-        ));
+        said.push_with(
+            (Cure::ShowJob, &first.to_string()),
+            format!(
+                "{count} {jobs} {have} waited for over {}: tresor explain job {first}",
+                span_in_words(WAITING_MS)
+            ),
+        );
     }
 }
 
-fn policies(seen: ClusterView<'_>, said: &mut Vec<String>) {
+fn policies(seen: ClusterView<'_>, said: &mut Warnings) {
     for (name, id) in seen.state.policies_by_name() {
         if let Some(Err(error)) = seen.plans.get(id) {
-            said.push(format!(
+            said.push_with((Cure::ShowPolicy, name), format!(
                 "Policy {name} has an error, so its items are not backed up by schedule, and none of their points expires: {error}"
             ));
         }
     }
 }
 
-fn drill_hosts(seen: ClusterView<'_>, said: &mut Vec<String>) {
+fn drill_hosts(seen: ClusterView<'_>, said: &mut Warnings) {
     let presence = seen.presence;
     let is_known = !presence.is_of_one_command() && presence.knows_machines(seen.now_ms);
     if is_known && seen.state.has_drill_schedules() && presence.drills.memory.values().all(|memory| *memory == 0) {
@@ -549,29 +549,32 @@ fn drill_hosts(seen: ClusterView<'_>, said: &mut Vec<String>) {
 }
 
 /// Warns of notification channels that fail to deliver.
-fn channels(seen: ClusterView<'_>, said: &mut Vec<String>) {
+fn channels(seen: ClusterView<'_>, said: &mut Warnings) {
     for (name, channel) in seen.state.channels().iter() {
         let trouble = channel.trouble.as_ref();
         if let Some(trouble) = trouble.filter(|trouble| seen.now.since(trouble.since) >= CHANNEL_MS) {
-            said.push(format!(
-                "Channel {name} has accepted no notification since {}: {} (tresor notify test {name})",
-                trouble.since,
-                shown(&trouble.error)
-            ));
+            said.push_with(
+                (Cure::ShowChannels, ""),
+                format!(
+                    "Channel {name} has accepted no notification since {}: {} (tresor notify test {name})",
+                    trouble.since,
+                    shown(&trouble.error)
+                ),
+            );
         }
     }
 }
 
 /// Warns if no copy of the cluster key was confirmed. Standalone mode has recovery kits instead.
-fn key_copy(seen: ClusterView<'_>, said: &mut Vec<String>) {
+fn key_copy(seen: ClusterView<'_>, said: &mut Warnings) {
     if !seen.presence.is_of_home() && !seen.state.vaults().is_empty() && !seen.state.has_key_copy() {
-        said.push(String::from(
-            "Without the file cluster.key of a coordinator, no vault and no backup of the cluster opens. Keep a copy elsewhere, then run: tresor cluster confirm-key",
+        said.push_with((Cure::ConfirmKeyCopy, ""), String::from(
+            "Without the file cluster.key of a coordinator, the cluster cannot be recovered, and a vault opens only with its recovery kit. Keep a copy elsewhere, then run: tresor cluster confirm-key",
         ));
     }
 }
 
-fn bounds(seen: ClusterView<'_>, said: &mut Vec<String>) {
+fn bounds(seen: ClusterView<'_>, said: &mut Warnings) {
     let in_vaults = seen.state.vaults().iter().map(|(id, _)| seen.state.points_in(*id).all);
     for (what, count, max) in [
         ("points", seen.state.points().len() as u64, seen.state.points_max()),

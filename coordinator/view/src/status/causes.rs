@@ -9,11 +9,11 @@ use tresor_coordinator_state::access::Scope;
 use tresor_coordinator_state::rows::{Item, JobState};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId, VaultId, WorkerId};
-use tresor_vocabulary::values::{CauseKind, ConditionKind, ConditionReason, WorkerState};
+use tresor_vocabulary::values::{CauseKind, ConditionKind, ConditionReason, Cure, WorkerState};
 use tresor_vocabulary::{failure, human, shell};
 
-use super::attention::WarningTopic;
 use super::census::{ItemStateFilter, rank};
+use super::warnings::{Warning, WarningTopic};
 use super::{ClusterView, failing_because, never_because};
 use crate::compliance::{ComplianceEvaluator, ItemCompliance, ItemState};
 use crate::conditions::Condition;
@@ -187,8 +187,8 @@ impl<'s> Causes<'s> {
             state: WARNING.to_owned(),
             what: format!("Vault {name} uses {percent} % of its quota of {}", human::size(quota)),
             why: format!("{effect}. Keep fewer points, or ask an admin to run: tresor vault quota {name} 10TiB"),
-            name,
-            ..v1::Cause::default()
+            name: name.clone(),
+            ..cured_by(Cure::SetQuota, name)
         })
     }
 
@@ -237,7 +237,7 @@ impl<'s> Causes<'s> {
     }
 
     /// All causes, the worst first. Includes the `warnings` that no other cause covers.
-    pub(super) fn told(mut self, warnings: &[(WarningTopic, String)]) -> Vec<v1::Cause> {
+    pub(super) fn told(mut self, warnings: &[Warning]) -> Vec<v1::Cause> {
         // A failure of a single item is reported as that item's own cause.
         let alone = self
             .groups
@@ -263,13 +263,12 @@ impl<'s> Causes<'s> {
             .suspects()
             .filter(|(id, _)| crate::scope::has_item(state, self.scope, *id));
         told.extend(suspects.take(OWN_MAX).map(|(id, _)| suspect(state, id)));
-        let dangers = warnings.iter().filter(|(about, _)| *about == WarningTopic::Danger);
-        told.extend(dangers.map(|(_, sentence)| v1::Cause {
-            kind: CauseKind::Store.into(),
+        let dangers = warnings.iter().filter(|warning| warning.topic == WarningTopic::Danger);
+        told.extend(dangers.map(|warning| v1::Cause {
             state: ItemState::Failing.into(),
-            what: sentence.clone(),
-            ..v1::Cause::default()
+            ..of_warning(warning)
         }));
+
         let (mut others, mut own) = (Vec::new(), 0);
         for (why, group) in &groups {
             own += usize::from(matches!(why, CauseKey::Own(_)));
@@ -294,19 +293,7 @@ impl<'s> Causes<'s> {
             WarningTopic::Wait => !has_waiting,
             _ => true,
         };
-        let warnings = warnings.iter().filter(|(about, _)| is_news(*about));
-        told.extend(warnings.map(|(about, sentence)| v1::Cause {
-            kind: String::from(match about {
-                WarningTopic::Vault | WarningTopic::Damage => CauseKind::Vault,
-                WarningTopic::Store | WarningTopic::Danger => CauseKind::Store,
-                WarningTopic::Wait => CauseKind::Limit,
-                WarningTopic::Quota => CauseKind::Quota,
-                WarningTopic::Cluster | WarningTopic::Host => CauseKind::Cluster,
-            }),
-            state: WARNING.to_owned(),
-            what: sentence.clone(),
-            ..v1::Cause::default()
-        }));
+        told.extend(warnings.iter().filter(|warning| is_news(warning.topic)).map(of_warning));
         told
     }
 
@@ -351,6 +338,7 @@ impl<'s> Causes<'s> {
                 Some(verified) => format!("tresor job show {}", verified.job),
                 None => format!("tresor point list --vault {vault} --all"),
             },
+            ..cured_by(Cure::VerifyData, name)
         })
     }
 
@@ -415,7 +403,7 @@ impl<'s> Causes<'s> {
                     why: said.cure,
                     which: Some(in_vault(id)),
                     hint: explain_item(state, group.first),
-                    ..v1::Cause::default()
+                    ..cure_of(state, *reason, group)
                 }
             }
             CauseKey::Waits(id) => self.wait(&vault(id), group, in_vault(id)),
@@ -426,7 +414,7 @@ impl<'s> Causes<'s> {
                 why: hint_of(state, group.first),
                 which: Some(in_vault(id)),
                 hint: explain_item(state, group.first),
-                ..v1::Cause::default()
+                ..cured_by(Cure::BackUp, "")
             },
             CauseKey::New => v1::Cause {
                 kind: CauseKind::Item.into(),
@@ -441,7 +429,7 @@ impl<'s> Causes<'s> {
                 why: self.what(group.first),
                 which: Some(with_state(ItemState::Never.word())),
                 hint: explain_item(state, group.first),
-                ..v1::Cause::default()
+                ..cured_by(Cure::BackUp, "")
             },
             CauseKey::Own(id) => v1::Cause {
                 kind: CauseKind::Item.into(),
@@ -453,7 +441,7 @@ impl<'s> Causes<'s> {
                     ..with_state(group.state.word())
                 }),
                 hint: explain_item(state, *id),
-                ..v1::Cause::default()
+                ..self.own_cure(group)
             },
         };
         v1::Cause {
@@ -461,6 +449,20 @@ impl<'s> Causes<'s> {
             items: group.items,
             ..cause
         }
+    }
+
+    /// The cure for a group of one item.
+    fn own_cure(&self, group: &Group) -> v1::Cause {
+        let state = self.seen.state;
+        let reason = match group.state {
+            ItemState::NeedsDrill => Some(ConditionReason::NoDrill),
+            ItemState::AtRisk => state.items().get(&group.first).and_then(|item| {
+                let standing = self.board.item(state, group.first, item);
+                standing.risks().next().map(|risk| risk.reason)
+            }),
+            _ => Some(ConditionReason::BackupLate),
+        };
+        reason.map(|reason| cure_of(state, reason, group)).unwrap_or_default()
     }
 
     /// Describes why one item is not safe.
@@ -507,6 +509,7 @@ impl<'s> Causes<'s> {
             state: state.to_owned(),
             items,
             hint: String::from("tresor worker list"),
+            ..v1::Cause::default()
         }
     }
 
@@ -541,6 +544,43 @@ impl<'s> Causes<'s> {
     }
 }
 
+fn cured_by(cure: Cure, subject: impl Into<String>) -> v1::Cause {
+    v1::Cause {
+        cure: cure.into(),
+        cure_subject: subject.into(),
+        ..v1::Cause::default()
+    }
+}
+
+fn of_warning(warning: &Warning) -> v1::Cause {
+    v1::Cause {
+        kind: String::from(match warning.topic {
+            WarningTopic::Vault | WarningTopic::Damage => CauseKind::Vault,
+            WarningTopic::Store | WarningTopic::Danger => CauseKind::Store,
+            WarningTopic::Wait => CauseKind::Limit,
+            WarningTopic::Quota => CauseKind::Quota,
+            WarningTopic::Cluster | WarningTopic::Host => CauseKind::Cluster,
+        }),
+        state: WARNING.to_owned(),
+        what: warning.text.clone(),
+        ..warning
+            .cure
+            .as_ref()
+            .map(|(cure, subject)| cured_by(*cure, subject))
+            .unwrap_or_default()
+    }
+}
+
+/// The cure of a condition that the items of a group share. It applies to one item only if the group has no other.
+fn cure_of(state: &State, reason: ConditionReason, group: &Group) -> v1::Cause {
+    let vault = state.items().get(&group.first).map(|item| item.spec.vault);
+    match (reason.cure(), vault) {
+        (Some(cure), Some(vault)) if !cure.is_for_item() => cured_by(cure, convert::vault_name(state, vault)),
+        (Some(cure), _) if group.items == 1 => cured_by(cure, group.first.to_string()),
+        _ => v1::Cause::default(),
+    }
+}
+
 fn suspect(state: &State, id: ItemId) -> v1::Cause {
     let name = convert::item_name(state, id);
     v1::Cause {
@@ -555,6 +595,7 @@ fn suspect(state: &State, id: ItemId) -> v1::Cause {
         }),
         hint: format!("tresor item show {}", shell::word(&name)),
         name,
+        ..cured_by(Cure::AcceptItem, id.to_string())
     }
 }
 

@@ -13,9 +13,9 @@ use tresor_coordinator_state::rows::Item;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PolicyId, VaultId};
 
-use super::attention::WarningTopic;
 use super::causes::Causes;
 use super::history::History;
+use super::warnings::{Warning, WarningTopic};
 use super::{ClusterView, Items, attention};
 use crate::compliance::{ComplianceEvaluator, ItemState, count};
 use crate::machine::machine_at;
@@ -43,6 +43,7 @@ pub struct Census {
     pub(super) attention: Vec<String>,
     pub(super) causes: Vec<v1::Cause>,
     pub(super) silent: u64,
+    pub(super) new_machines: u64,
     pub(super) tonight: v1::Tonight,
     pub(super) scope: Scope,
     pub(super) holdings: Option<Holdings>,
@@ -95,7 +96,7 @@ impl Census {
         warnings.extend(
             causes
                 .quotas()
-                .map(|cause| (WarningTopic::Quota, format!("{}. {}", cause.what, cause.why))),
+                .map(|cause| Warning::new(WarningTopic::Quota, format!("{}. {}", cause.what, cause.why))),
         );
         Self {
             made_ms: seen.now_ms,
@@ -110,6 +111,10 @@ impl Census {
             .chain(attention::sentences(warnings, &items))
             .collect(),
             silent,
+            new_machines: match scope.is_limited() {
+                true => 0,
+                false => crate::machine::count_new(state, seen.presence),
+            },
             tonight,
             items,
             rows,

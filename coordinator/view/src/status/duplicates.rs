@@ -11,8 +11,9 @@ use super::ClusterView;
 use super::attention::{NAMED_MAX, listed};
 use crate::convert::worker_name;
 use crate::machine::source_cure;
+use crate::status::warnings::Warnings;
 
-pub(super) fn vms(seen: ClusterView<'_>, said: &mut Vec<String>) {
+pub(super) fn vms(seen: ClusterView<'_>, said: &mut Warnings) {
     let ClusterView { state, presence, .. } = seen;
     let (mut urgent, mut leftovers) = (Vec::new(), Vec::new());
     let mut unchecked = BTreeSet::new();
@@ -82,7 +83,7 @@ fn is_outdated(seen: ClusterView<'_>, worker: WorkerId) -> bool {
     records_hosts && seen.state.worker_host(worker).is_none()
 }
 
-pub(super) fn workers(seen: ClusterView<'_>, said: &mut Vec<String>) {
+pub(super) fn workers(seen: ClusterView<'_>, said: &mut Warnings) {
     let warnings = BTreeSet::from_iter(registration::duplicates(seen.presence, seen.now_ms)).into_iter().filter_map(|(worker, other)| {
         let row = seen.state.workers().get(&worker).filter(|row| !row.removed)?;
         Some(format!(
@@ -98,7 +99,7 @@ pub(super) fn workers(seen: ClusterView<'_>, said: &mut Vec<String>) {
 }
 
 /// Appends the first warnings, and counts the others in a sentence that ends with `rest`.
-fn append_some(said: &mut Vec<String>, warnings: Vec<String>, rest: &str) {
+fn append_some(said: &mut Warnings, warnings: Vec<String>, rest: &str) {
     let more = warnings.len().saturating_sub(NAMED_MAX);
     said.extend(warnings.into_iter().take(NAMED_MAX));
     if more > 0 {

@@ -7,31 +7,36 @@ use tresor_coordinator_state::sweeps::Sweep;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::human;
 use tresor_vocabulary::ids::{SessionId, VaultId};
+use tresor_vocabulary::values::Cure;
 
 use super::ClusterView;
 use super::attention::listed;
 use crate::error::shown;
 use crate::policy::span_in_words;
+use crate::status::warnings::Warnings;
 
 /// Warn when a run lasts longer, or waits longer for a job, milliseconds.
 const LONG_MS: i64 = 2 * 24 * 3600 * 1000;
 
-pub(super) fn sentences(seen: ClusterView<'_>, said: &mut Vec<String>) {
+pub(super) fn sentences(seen: ClusterView<'_>, said: &mut Warnings) {
     versions(seen, said);
     let nothing = Sweep::default();
     for (name, id) in seen.state.vaults_by_name() {
         let row = seen.state.sweeps().get(&id).unwrap_or(&nothing);
-        said.extend(failed(name, row).or_else(|| failing(seen, (name, id), row)));
-        said.extend(lasts(seen, name, row));
-        said.extend(waits(seen, (name, id), row));
+        said.extend_with(
+            (Cure::ShowVault, name),
+            failed(name, row).or_else(|| failing(seen, (name, id), row)),
+        );
+        said.extend_with((Cure::ShowVault, name), lasts(seen, name, row));
+        said.extend_with((Cure::ShowVault, name), waits(seen, (name, id), row));
         if let Some(room) = seen.presence.rooms.of(id).filter(|room| room.is_short()) {
-            said.push(short(seen, (name, id), row, room));
+            said.push_with((Cure::ShowVault, name), short(seen, (name, id), row, room));
         }
     }
 }
 
 /// Warns of outdated nodes. They block the first garbage collection run, and after it outdated workers get no jobs.
-fn versions(seen: ClusterView<'_>, said: &mut Vec<String>) {
+fn versions(seen: ClusterView<'_>, said: &mut Warnings) {
     let ClusterView { state, presence, .. } = seen;
     if Capabilities::used(state) != Capabilities::default() {
         let old = state

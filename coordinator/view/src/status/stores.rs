@@ -3,12 +3,14 @@
 use tresor_coordinator_state::stores::{ReplicaState, Store, Stores};
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{PointId, VaultId};
+use tresor_vocabulary::values::Cure;
 
 use super::ClusterView;
 use super::attention::listed;
 use crate::convert;
 use crate::error::shown;
 use crate::policy::span_in_words;
+use crate::status::warnings::Warnings;
 use crate::stores::fault_of;
 use crate::verdict;
 
@@ -17,7 +19,7 @@ const DOUBT_MS: i64 = 3600 * 1000;
 /// Warn when the replication lag is greater, milliseconds.
 const BEHIND_MS: i64 = 24 * 3600 * 1000;
 
-pub(super) fn dangers(seen: ClusterView<'_>, said: &mut Vec<String>) {
+pub(super) fn dangers(seen: ClusterView<'_>, said: &mut Warnings) {
     for (name, id) in seen.state.vaults_by_name() {
         for danger in verdict::dangers(seen.state, id) {
             let lasted = danger
@@ -27,17 +29,20 @@ pub(super) fn dangers(seen: ClusterView<'_>, said: &mut Vec<String>) {
             let began = lasted
                 .map(|ms| format!("This began {} ago. ", span_in_words(ms)))
                 .unwrap_or_default();
-            said.push(format!(
-                "Store {} of vault {name} {}. {began}{}",
-                shown(danger.url),
-                danger.what,
-                danger.cure
-            ));
+            said.push_with(
+                (Cure::ShowVault, name),
+                format!(
+                    "Store {} of vault {name} {}. {began}{}",
+                    shown(danger.url),
+                    danger.what,
+                    danger.cure
+                ),
+            );
         }
     }
 }
 
-pub(super) fn sentences(seen: ClusterView<'_>, said: &mut Vec<String>) {
+pub(super) fn sentences(seen: ClusterView<'_>, said: &mut Warnings) {
     for (name, id) in seen.state.vaults_by_name() {
         let Some(row) = seen.state.stores().get(&id).filter(|row| !row.is_alone()) else {
             continue;
@@ -45,10 +50,13 @@ pub(super) fn sentences(seen: ClusterView<'_>, said: &mut Vec<String>) {
         for (number, store) in &row.stores {
             let problems = [problem(seen, id, *number, store), old_keys(seen, id, *number)];
             let problems = problems.into_iter().flatten();
-            said.extend(problems.map(|problem| format!("Store {} of vault {name} {problem}", shown(&store.url))));
+            said.extend_with(
+                (Cure::ShowVault, name),
+                problems.map(|problem| format!("Store {} of vault {name} {problem}", shown(&store.url))),
+            );
         }
-        said.extend(only_away(seen, (name, id), row));
-        said.extend(turning(seen, (name, id), row));
+        said.extend_with((Cure::ShowVault, name), only_away(seen, (name, id), row));
+        said.extend_with((Cure::ShowVault, name), turning(seen, (name, id), row));
     }
 }
 

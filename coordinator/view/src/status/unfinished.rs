@@ -7,11 +7,12 @@ use tresor_vocabulary::{human, shell};
 
 use super::ClusterView;
 use crate::convert;
+use crate::status::warnings::Warnings;
 
 /// Most disks that are named per host. The rest are only counted.
 const NAMED_MAX: usize = 5;
 
-pub(super) fn sentences(seen: ClusterView<'_>, said: &mut Vec<String>) {
+pub(super) fn sentences(seen: ClusterView<'_>, said: &mut Warnings) {
     // In standalone mode the CLI checks the disks itself, because the worker may not be running.
     if seen.presence.is_of_home() {
         return;
@@ -49,7 +50,7 @@ pub(super) fn sentences(seen: ClusterView<'_>, said: &mut Vec<String>) {
 }
 
 /// Says how far the backups have come that an attempt has left unfinished.
-pub(super) fn backups(seen: ClusterView<'_>, said: &mut Vec<String>) {
+pub(super) fn backups(seen: ClusterView<'_>, said: &mut Warnings) {
     let state = seen.state;
     let is_interrupted = |row: &UnfinishedBackup| row.sessions.iter().any(|id| !state.sessions().contains(id));
     let rows = Vec::from_iter(state.unfinished_backups().filter(|(.., row)| is_interrupted(row)));

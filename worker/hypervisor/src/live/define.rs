@@ -307,6 +307,17 @@ impl VmRestore {
             .extend(secret.map(|secret| (disk.to_owned(), secret)));
     }
 
+    /// The names of the networks that the point's VM uses.
+    #[doc(hidden)]
+    pub fn networks(&self) -> Vec<String> {
+        let cards = self
+            .before
+            .children("devices")
+            .flat_map(|devices| devices.children("interface"));
+        let names = cards.filter_map(super::definition::network).map(|(_, name)| name);
+        Vec::from_iter(std::collections::BTreeSet::from_iter(names))
+    }
+
     /// The bytes of memory that the VM needs.
     #[doc(hidden)]
     pub fn memory(&self) -> u64 {

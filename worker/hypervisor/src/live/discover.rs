@@ -1,6 +1,7 @@
 //! Reports the hypervisor's VMs to the coordinators, so that jobs find them and rules protect new ones. Also ends orphaned backup jobs.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -20,7 +21,7 @@ use super::hypervisor::{Hypervisor, HypervisorError, PauseReason, VmRunState};
 use super::plan::left_out;
 use super::secrets::VmSecrets;
 use super::xml::Element;
-use super::{Bitmaps, LiveError, bitmaps, janitor, manager, name, origin, storage_id};
+use super::{Bitmaps, LiveError, bitmaps, hooks, host_inventory, janitor, manager, name, origin, storage_id};
 
 /// Minimum pause between scans.
 const EVERY: Duration = Duration::from_secs(30);
@@ -49,13 +50,21 @@ pub async fn report(
         Ok(states) => count(states),
         Err(error) => tracing::debug!(error = chain(error), "this host shows no VMs"),
     };
-    report_scans(config, coordinator, life, drill_memory, changed, scanned).await;
+    report_scans(
+        (config, hooks::FOLDER.into()),
+        coordinator,
+        life,
+        drill_memory,
+        changed,
+        scanned,
+    )
+    .await;
 }
 
 /// Like [`report`], but `scanned` also gets the error of a scan that has failed.
 #[doc(hidden)]
 pub async fn report_scans(
-    config: MachineConfig,
+    (config, hook_folder): (MachineConfig, PathBuf),
     coordinator: Arc<dyn Coordinator>,
     life: Life,
     drill_memory: u64,
@@ -75,7 +84,8 @@ pub async fn report_scans(
             Ok(()) => {
                 scanned(Ok(known.values().map(|seen| word(&seen.state)).collect()));
                 let machines: Vec<DiscoveredVm> = known.values().cloned().collect();
-                match coordinator.report_machines(life, &machines, drill_memory).await {
+                let inventory = host_inventory::collect(hypervisor, &hook_folder, &machines).await;
+                match coordinator.report_host(life, &machines, drill_memory, inventory).await {
                     Ok(useless) => {
                         for (machine, item) in useless {
                             in_images.remove(&machine);
@@ -245,6 +255,7 @@ pub(super) async fn see(
         marked_by: marks.map(|(item, _)| item).collect(),
         name: domain.name.clone(),
         missing_secret: None,
+        networks: host_inventory::networks_of(&definition),
     };
     Ok((seen, domain))
 }

@@ -68,6 +68,7 @@ mod error;
 pub mod excluded;
 pub mod guard;
 pub mod hooks;
+mod host_inventory;
 #[doc(hidden)]
 pub mod host_resources;
 pub mod hypervisor;

@@ -108,6 +108,9 @@ pub struct DiscoveredVm {
     pub restored_from: Option<ItemId>,
     #[doc(hidden)]
     pub disk_names: Vec<DiskNames>,
+    /// The networks of its cards.
+    #[doc(hidden)]
+    pub networks: Vec<tresor_proto::v1::HostNetwork>,
 }
 
 /// A VM to create from a point.

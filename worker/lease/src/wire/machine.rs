@@ -117,6 +117,7 @@ pub fn report_machines(life: Life, machines: &[DiscoveredVm], drill_memory: u64)
     v1::ReportMachinesRequest {
         life: life.0.to_vec().into(),
         machines: machines.iter().map(seen).collect(),
+        inventory: None,
         drill_memory,
     }
 }

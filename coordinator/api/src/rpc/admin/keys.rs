@@ -173,6 +173,15 @@ impl Services {
             .await
     }
 
+    pub(crate) async fn list_key_managers(
+        &self,
+        _: &Caller,
+        _: v1::ListKeyManagersRequest,
+    ) -> Answer<v1::ListKeyManagersResponse> {
+        let names = self.loans.installed().await;
+        Ok(v1::ListKeyManagersResponse { names })
+    }
+
     pub(crate) async fn confirm_single_key(
         &self,
         caller: &Caller,
@@ -316,6 +325,11 @@ impl Services {
         // The key leaves only after the audit trail has the entry.
         let note = Command::audit_note(AuditAction::ExportKey, format!("vault {name}, key slot {slot}"));
         self.handle.change(caller.actor.clone(), None, note).await?;
+        let wrapped = managed.as_ref().map(|managed| v1::ManagedSlots {
+            key_manager: managed.key_manager.clone(),
+            vault: vault.0.to_vec().into(),
+            wrapped: vec![managed.wrapped.clone()],
+        });
         let text = match managed {
             Some(_) => String::new(),
             None => key_file::write(vault, &secret).to_string(),
@@ -341,6 +355,7 @@ impl Services {
         Ok(v1::VaultKeyFile {
             text,
             slot,
+            managed: wrapped,
             job: Some(self.job_of(job, "keys")?),
             confirm_by: deadline.map(|at| at.to_string()).unwrap_or_default(),
         })

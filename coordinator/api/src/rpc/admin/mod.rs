@@ -32,6 +32,7 @@ mod policies;
 mod removal_checks;
 mod root_login;
 mod search;
+mod sign_in_links;
 mod sign_ins;
 mod single_sign_on;
 mod sites;
@@ -101,7 +102,7 @@ impl AdminService {
 
 /// The caller and the message. Nobody has a token before a sign-in, so the cluster acts, without any role.
 fn sent<T>(method: &str, request: Request<T>) -> Result<(Caller, T), Status> {
-    if !["begin_sign_in", "finish_sign_in"].contains(&method) {
+    if !["begin_sign_in", "finish_sign_in", "redeem_sign_in_link"].contains(&method) {
         return opened(request);
     }
     let nobody = Caller {

@@ -7,14 +7,32 @@ use tresor_coordinator_state::entry::Actor;
 use tresor_coordinator_view::fields;
 use tresor_proto::token::ApiToken;
 use tresor_proto::v1;
+use tresor_vocabulary::ids::TokenId;
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::{Answer, Refused};
 
-const SESSION_MS: i64 = 12 * 3600 * 1000;
+pub(super) const SESSION_MS: i64 = 12 * 3600 * 1000;
 /// The field that sign-in and sign-out errors name.
 const SHOWN: &str = "authorization";
+
+/// The API token of the caller. A session starts no further session, or it would never end.
+pub(super) fn own_token(caller: &Caller) -> Answer<TokenId> {
+    let Actor::Token(of) = caller.actor else {
+        return Err(Refused::invalid(
+            SHOWN,
+            "must be an API token; nobody else has to sign in",
+        ));
+    };
+    if caller.visit.is_some() {
+        return Err(Refused::invalid(
+            SHOWN,
+            "must be an API token, and not that of a session",
+        ));
+    }
+    Ok(of)
+}
 
 impl Services {
     pub(crate) async fn start_session(
@@ -23,18 +41,7 @@ impl Services {
         message: v1::StartSessionRequest,
     ) -> Answer<v1::NewToken> {
         let key = fields::key(&message.idempotency_key)?;
-        let Actor::Token(of) = caller.actor else {
-            return Err(Refused::invalid(
-                SHOWN,
-                "must be an API token; nobody else has to sign in",
-            ));
-        };
-        if caller.visit.is_some() {
-            return Err(Refused::invalid(
-                SHOWN,
-                "must be an API token, and not that of a session",
-            ));
-        }
+        let of = own_token(caller)?;
         let (visit, secret) = self.derived(caller, key, "session");
         let hash = TokenHash::of(visit, &secret).to_bytes();
         let made = self.change(caller, Kind::StartVisit, &key, |state| {

@@ -91,6 +91,7 @@ impl AgentService {
             life,
             machines,
             drill_memory,
+            inventory,
         } = request;
         let life = report_parsing::life(&life)?;
         if machines.len() > MACHINES_MAX {
@@ -121,6 +122,9 @@ impl AgentService {
             });
             let forget = marks.collect();
             self.services.known().note_machines(state, worker, machines.clone());
+            if let Some(inventory) = inventory {
+                self.services.resources.note_host(state, worker, inventory);
+            }
             forget
         });
         self.record_locations(worker).await?;

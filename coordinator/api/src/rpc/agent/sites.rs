@@ -38,6 +38,9 @@ impl AgentService {
             let mut found = of_machines(spec.work.site()?, report);
             let plans = start_plans(state, spec.vault, spec.work.site()?, report);
             found.extend(of_other_site(state, spec.vault, report));
+            if let Some(standby) = &report.standby {
+                self.services.resources.note_standby(spec.vault, &standby.content);
+            }
             found.retain(|observation| state.is_site_news(spec.vault, observation));
             let found = found.into_iter().map(|found| Observation::Site(spec.vault, found));
             Some(Vec::from_iter(found.chain(plans)))

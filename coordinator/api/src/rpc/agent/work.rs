@@ -320,6 +320,9 @@ impl AgentService {
         let _entered = span.entered();
         message.traceparent = here.to_string();
         tracing::debug!(attempt = message.attempt, "a lease is given");
+        if let Some(v1::lease::Work::Site(work)) = &mut message.work {
+            self.services.add_resources(work);
+        }
         if let Some(source) = &mut message.source {
             source.key = source_key;
             self.services.add_keys(source);

@@ -251,6 +251,58 @@ async fn a_browser_signs_in_and_out_through_any_member() {
 }
 
 #[tokio::test]
+async fn a_sign_in_link_works_once_and_only_while_its_token_does() {
+    let mut pair = Pair::new().await;
+    let token = pair.cluster.token(&mut pair.leader, "operator", None);
+    pair.catch_up();
+    let mut admin = pair.admin();
+    let mut links = Vec::new();
+    for key in 1..=2 {
+        let request = v1::CreateSignInLinkRequest {
+            idempotency_key: vec![key; 16].into(),
+        };
+        let link = admin.create_sign_in_link(with(&token, request)).await.unwrap();
+        links.push(link.into_inner().secret);
+    }
+    let redeem = |link: &str, key: u8| {
+        let request = v1::RedeemSignInLinkRequest {
+            idempotency_key: vec![key; 16].into(),
+            secret: link.to_owned(),
+            from: String::from("192.0.2.7"),
+        };
+        let mut admin = admin.clone();
+        async move {
+            admin
+                .redeem_sign_in_link(request)
+                .await
+                .map(|made| made.into_inner().token)
+                .map_err(|status| status.code())
+        }
+    };
+    let denied = Err(Code::PermissionDenied);
+    let (id, _) = links[0].split_once('-').unwrap();
+    assert_eq!(redeem(&format!("{id}-{}", "0".repeat(64)), 4).await, denied);
+
+    let session = redeem(&links[0], 4).await.unwrap();
+    assert_eq!(
+        redeem(&links[0], 4).await.as_ref(),
+        Ok(&session),
+        "a retry gets the same session"
+    );
+    assert_eq!(redeem(&links[0], 5).await, denied);
+    let session: ApiToken = session.parse().unwrap();
+    let who = pair
+        .admin()
+        .who_am_i(with(&session, v1::WhoAmIRequest {}))
+        .await
+        .unwrap();
+    assert_eq!(who.into_inner().role, "operator");
+
+    pair.cluster.revoke(&mut pair.leader, token.id);
+    assert_eq!(redeem(&links[1], 6).await, denied);
+}
+
+#[tokio::test]
 async fn a_call_through_a_coordinator_that_was_removed_is_to_be_made_of_another_one() {
     let mut pair = Pair::new().await;
     let token = pair.cluster.token(&mut pair.leader, "operator", None);

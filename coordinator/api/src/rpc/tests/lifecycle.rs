@@ -67,6 +67,7 @@ async fn every_method_of_the_table_is_served() {
         let own = [
             ("/tresor.v1.Join/Join", Code::Unauthenticated),
             ("/tresor.v1.Admin/FinishSignIn", Code::PermissionDenied),
+            ("/tresor.v1.Admin/RedeemSignInLink", Code::PermissionDenied),
             ("/tresor.v1.Agent/SourceGrant", Code::PermissionDenied),
         ];
         let is_open = !is_closed.contains(&code) || own.contains(&(*path, code));

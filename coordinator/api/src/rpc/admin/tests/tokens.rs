@@ -227,3 +227,34 @@ async fn the_last_admin_token_is_revoked_only_after_another_exists() {
         .await
         .unwrap();
 }
+
+#[tokio::test]
+async fn a_sign_in_link_expires_after_ten_minutes() {
+    let cluster = Cluster::start();
+    let token: ApiToken = call!(cluster, create_api_token, api(1, "ann", ""))
+        .unwrap()
+        .token
+        .parse()
+        .unwrap();
+    let ann = Caller {
+        actor: Actor::Token(token.id),
+        ..alice()
+    };
+    for (number, waited_ms, works) in [(2, 599_000, true), (3, 601_000, false)] {
+        let request = v1::CreateSignInLinkRequest {
+            idempotency_key: key(number),
+        };
+        let link = cluster
+            .service
+            .create_sign_in_link(by(ann.clone(), request))
+            .await
+            .unwrap();
+        cluster.node.advance(waited_ms);
+        let request = v1::RedeemSignInLinkRequest {
+            idempotency_key: key(number),
+            secret: link.into_inner().secret,
+            from: String::new(),
+        };
+        assert_eq!(call!(cluster, redeem_sign_in_link, request).is_ok(), works);
+    }
+}

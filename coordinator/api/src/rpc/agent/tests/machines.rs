@@ -73,6 +73,7 @@ impl Story {
     /// Has a worker tell of all its machines; the checkpoints that it may forget.
     async fn sees(&self, worker: WorkerId, machines: Vec<v1::SeenMachine>) -> Vec<v1::Mark> {
         let request = v1::ReportMachinesRequest {
+            inventory: None,
             drill_memory: 0,
             life: LIFE.to_vec().into(),
             machines,
@@ -277,4 +278,48 @@ async fn a_backup_that_finds_its_vm_migrated_is_refused_before_the_next_discover
             "{activity:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn pickers_get_what_hosts_offer_what_a_vault_uses_and_what_its_standby_has() {
+    let mut story = Story::with_vault().await;
+    story.adds_machine("web", WEB);
+    let pools = |names: &[&str]| v1::HostResources {
+        pools: names.iter().map(|name| (*name).to_owned()).collect(),
+        ..Default::default()
+    };
+    let uses = [(WEB, "fast"), (DB, "slow")].map(|(machine, pool)| v1::ResourceUse {
+        machines: vec![machine.0.to_vec().into()],
+        resources: Some(pools(&[pool])),
+    });
+    let request = v1::ReportMachinesRequest {
+        inventory: Some(v1::HostInventory {
+            offered: Some(pools(&["slow", "fast", "slow", "line\nbreak"])),
+            uses: uses.into(),
+        }),
+        life: LIFE.to_vec().into(),
+        machines: vec![seen(WEB, &[]), seen(DB, &[])],
+        ..Default::default()
+    };
+    assert_eq!(story.next(story.w1).await.unwrap(), None);
+    Agent::report_machines(&story.service, story.by(story.w1, request))
+        .await
+        .unwrap();
+    let services = &story.service.services;
+    services
+        .resources
+        .note_standby(MAIN, r#"{"hosts": {"pools": ["far"]}}"#);
+    // The report of an earlier version has no hosts.
+    services.resources.note_standby(MAIN, "{}");
+
+    let caller = story.by(story.w1, ()).extensions().get::<Caller>().unwrap().clone();
+    let request = v1::GetSiteResourcesRequest {
+        vault: String::from("main"),
+        ..Default::default()
+    };
+    let found = services.get_site_resources(&caller, request).await.unwrap();
+    let lists = [found.offered, found.used, found.other_site].map(|resources| resources.unwrap().pools);
+    assert_eq!(lists, [vec!["fast", "slow"], vec!["fast"], vec!["far"]]);
+    let status = services.get_status(&caller, Default::default()).await.unwrap();
+    assert_eq!(status.new_machines, 1);
 }
