@@ -59,8 +59,9 @@ document.addEventListener("submit", (event) => keep("sent", event.target.element
 // Shows the fields and enables the buttons that a form's choices call for.
 const follow = () => {
   for (const form of $$("form")) {
-    const chosen = new FormData(form);
     for (const part of $$("[data-if]", form)) {
+      // An outer part may have just enabled the field on which this one depends.
+      const chosen = new FormData(form);
       const isWanted = part.dataset.if.split(" ").some((choice) => {
         const [name, value] = choice.split("=");
         return chosen.getAll(name).includes(value);
@@ -106,9 +107,9 @@ const isInUse = (part) =>
   Boolean($("details[open]", part)) ||
   $$("input, textarea", part).some(isChanged);
 
-const get = async (address, signal) => {
+const get = async (address, signal, body) => {
   try {
-    const answer = await fetch(address, { signal });
+    const answer = await fetch(address, { signal, body, method: body ? "POST" : "GET" });
     const page = new DOMParser().parseFromString(await answer.text(), "text/html");
     return { page, status: answer.status, path: new URL(answer.url).pathname };
   } catch {
@@ -149,7 +150,8 @@ const look = async () => {
   }
   tell("");
   if ($("[data-away]") && found.status === 200) return again();
-  exchange(found.page, isInUse);
+  // Only a preview knows the right contents of some fragments.
+  exchange(found.page, (part) => "fromPlan" in part.dataset || isInUse(part));
 };
 const pause = 1000 * ($("[data-every]")?.dataset.every ?? 5);
 const watch = async () => {
@@ -163,14 +165,14 @@ if ($("#live") || $("[data-away]")) {
 
 // Debounces live search and plans. An older response never replaces a newer one.
 const runs = new WeakMap();
-const ask = (form, wait, address, show) => {
+const ask = (form, wait, address, show, body) => {
   const last = runs.get(form);
   clearTimeout(last?.timer);
   last?.stop.abort();
   const stop = new AbortController();
   const run = async () => {
     form.setAttribute("aria-busy", "true");
-    const found = await get(address, stop.signal);
+    const found = await get(address, stop.signal, body);
     // Do not move a button while the user presses it.
     while (form.matches(":active")) await new Promise((go) => setTimeout(go, 50));
     if (stop.signal.aborted) return;
@@ -183,10 +185,12 @@ const query = (form) => {
   const fields = [...new FormData(form)].filter(([name, value]) => value !== "" && name !== "key");
   return new URLSearchParams(fields).toString();
 };
+// A preview is sent as a POST, so that no field enters a URL or a log. It needs no password.
 const plan = (form, wait) => {
   const part = $("[data-part=plan]");
-  part.setAttribute("aria-busy", "true");
-  ask(form, wait, `${form.dataset.plan}?${query(form)}`, ({ page, status, path }) => {
+  const secrets = ["key", ...$$("input[type=password]", form).map((field) => field.name)];
+  const fields = new URLSearchParams([...new FormData(form)].filter(([name]) => !secrets.includes(name)));
+  const show = ({ page, status, path }) => {
     part.removeAttribute("aria-busy");
     // Keep the last plan, whose button still works.
     if (status === 503 || status === 401 || path === "/sign-in") {
@@ -194,12 +198,16 @@ const plan = (form, wait) => {
       if (status === 503) plan(form, pause);
       return;
     }
-    // An error page replaces the plan. There is neither if the form is too long for a URL.
+    // An error page replaces the plan.
     const found = $("[data-part=plan]", page) ?? $("main", page);
+    const wasOpen = $("details.commands", part)?.open;
     if (found) part.replaceChildren(...found.childNodes);
+    if (wasOpen) $("details.commands", part)?.setAttribute("open", "");
     // The response may update other fragments, too.
     exchange(page, hasFocus);
-  });
+  };
+  part.setAttribute("aria-busy", "true");
+  ask(form, wait, `${form.dataset.plan}?preview`, show, fields);
 };
 for (const form of $$("form[data-plan-now]")) plan(form, 0);
 document.addEventListener("input", (event) => {
@@ -218,6 +226,23 @@ document.addEventListener("input", (event) => {
   }
   if (form?.matches("[data-plan]") && !event.target.matches("[data-sure]")) plan(form, 250);
 });
+// Some forms wait for a worker. Their button says so, and a second click would only repeat the request.
+document.addEventListener("submit", ({ submitter }) => {
+  if (!submitter?.dataset.waiting) return;
+  const text = submitter.textContent;
+  submitter.textContent = submitter.dataset.waiting;
+  submitter.setAttribute("aria-disabled", "true");
+  addEventListener("pageshow", () => {
+    submitter.textContent = text;
+    submitter.removeAttribute("aria-disabled");
+  });
+});
+// The browser cannot point at an invalid field in a closed fold.
+document.addEventListener("invalid", (event) => event.target.closest("details")?.setAttribute("open", ""), true);
+for (const button of $$("[data-print]")) {
+  button.hidden = false;
+  button.addEventListener("click", () => print());
+}
 document.addEventListener("reset", () => setTimeout(follow));
 
 document.addEventListener("click", async (event) => {

@@ -14,6 +14,7 @@ use tresor_proto::input_limits::protobuf::decode;
 use tresor_proto::token::ApiToken;
 use tresor_proto::v1::{self, ErrorInfo};
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::values::{FailureCause, JobState};
 
 use crate::frame::Home;
 use crate::reply::PageError;
@@ -26,7 +27,9 @@ const TRY: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_secs(28);
 /// How long to keep retrying while the cluster is unavailable.
 const PATIENCE: Duration = Duration::from_secs(6);
-const PAUSE: Duration = Duration::from_millis(250);
+/// How long a form waits for a short job. Proxies often end a request after a minute.
+const JOB_PATIENCE: Duration = Duration::from_secs(25);
+pub(crate) const PAUSE: Duration = Duration::from_millis(250);
 
 /// The console's connection to a cluster or a standalone node.
 ///
@@ -89,6 +92,34 @@ impl Api {
         (self.upstream.channel(), Bearer(self.token.clone()))
     }
 
+    /// Waits for a job that takes seconds. It does not wait for the retry of a failed attempt.
+    pub(crate) async fn finished(&self, mut job: v1::Job) -> Result<v1::Job, PageError> {
+        let begun = Instant::now();
+        loop {
+            let failed = job.attempts.last().filter(|attempt| !attempt.failure.is_empty());
+            match (job.state(), failed) {
+                (Some(JobState::Done), _) => return Ok(job),
+                (_, Some(attempt)) => return Err(PageError::invalid(&attempt.failure, &attempt.hint)),
+                _ if job.has_ended() => {
+                    return Err(PageError::invalid(
+                        format!("job {} has ended without a result", job.id),
+                        "",
+                    ));
+                }
+                _ if begun.elapsed() > JOB_PATIENCE => {
+                    let why = format!("job {} has not ended yet", job.id);
+                    return Err(PageError::refused(
+                        Kind::Retry,
+                        why,
+                        "Jobs says what it waits for. Send the form again later",
+                    ));
+                }
+                _ => sleep(PAUSE / 2).await,
+            }
+            job = self.get_job(v1::GetJobRequest { id: job.id }).await?;
+        }
+    }
+
     async fn repeat(&self, within: Duration, call: EncodedCall) -> Result<Bytes, PageError> {
         let begun = Instant::now();
         loop {
@@ -126,6 +157,7 @@ impl From<Status> for PageError {
         };
         match info.kind() {
             Kind::Retry | Kind::Lost => Self::Away(message),
+            Kind::Denied if info.cause() == Some(FailureCause::NeedsApproval) => Self::NeedsApproval(message),
             Kind::Denied => Self::Denied(message),
             Kind::Missing => Self::Missing(message),
             // The form was sent twice, and a computed part of it differs by now.

@@ -1,5 +1,7 @@
 //! The context of a request handler: the user, the request's fields, and an API client with the user's rights.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use jiff::Timestamp;
 use tresor_vocabulary::failure::Kind;
@@ -35,6 +37,42 @@ impl Fields {
             .map(|(_, value)| value.as_str())
     }
 
+    /// Whether the form had this field, even if it was left empty.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.all(name).next().is_some()
+    }
+
+    pub(crate) fn text(&self, name: &str) -> String {
+        self.get(name).trim().to_owned()
+    }
+
+    /// As [`Self::text`], with the default of a form that was not sent yet.
+    pub(crate) fn text_or(&self, name: &str, default: &str) -> String {
+        self.all(name).next().unwrap_or(default).trim().to_owned()
+    }
+
+    /// The values of all fields with this name. Commas separate further values.
+    pub(crate) fn list(&self, name: &str) -> Vec<String> {
+        let values = self.all(name).flat_map(|text| text.split(',')).map(str::trim);
+        values.filter(|value| !value.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// The lines of a text area, without empty ones.
+    pub(crate) fn lines(&self, name: &str) -> Vec<String> {
+        let lines = self.get(name).lines().map(str::trim);
+        lines.filter(|line| !line.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// A list of `KEY=VALUE`.
+    pub(crate) fn pairs(&self, name: &str) -> Result<BTreeMap<String, String>, PageError> {
+        let pair = |text: &String| {
+            text.split_once('=')
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        };
+        let pairs: Option<_> = self.list(name).iter().map(pair).collect();
+        pairs.ok_or_else(|| PageError::invalid("a label lacks its value", "write labels such as team=shop, tier=1"))
+    }
+
     pub(crate) fn is(&self, name: &str, value: &str) -> bool {
         self.all(name).any(|found| found == value)
     }
@@ -53,6 +91,7 @@ impl Fields {
 }
 
 /// One request of a signed-in user.
+#[derive(Clone)]
 pub(crate) struct RequestContext {
     pub(crate) api: Api,
     pub(crate) frame: Frame,
@@ -62,6 +101,34 @@ pub(crate) struct RequestContext {
 }
 
 impl RequestContext {
+    pub(crate) fn text(&self, name: &str) -> String {
+        self.fields.text(name)
+    }
+
+    pub(crate) fn labels(&self) -> Result<BTreeMap<String, String>, PageError> {
+        self.fields.pairs("labels")
+    }
+
+    /// Refuses a form whose user has not typed `name` to confirm it.
+    pub(crate) fn check_typed(&self, name: &str) -> Result<(), PageError> {
+        match self.text("sure") == name {
+            true => Ok(()),
+            false => Err(PageError::invalid(format!("type {name} to confirm"), "")),
+        }
+    }
+
+    /// Fetches what a page can do without, such as the choices of a picker. A role may lack the method, and an older cluster, too.
+    pub(crate) async fn optional<T: Default>(
+        &self,
+        method: &str,
+        call: impl Future<Output = Result<T, PageError>>,
+    ) -> T {
+        match self.frame.who.may(method) {
+            None => call.await.unwrap_or_default(),
+            Some(_) => T::default(),
+        }
+    }
+
     /// The idempotency key of the submitted form: a form that is sent twice takes effect once.
     ///
     /// ◆ The cluster recognises a repeated change by its key alone, so the key covers all of the user's choices, but no computed fields.

@@ -7,6 +7,8 @@ use tresor_proto::v1;
 
 use crate::clock::Clock;
 use crate::labels::count;
+use crate::pages::first_steps::Checklist;
+use crate::reply::PageError;
 
 /// An entry of the menu.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -128,6 +130,35 @@ pub(crate) struct Frame {
     pub(crate) has_session: bool,
     /// `light` or `dark`; empty: follow the system.
     pub(crate) theme: &'static str,
+    /// The time zone of new schedules.
+    pub(crate) cluster_zone: String,
+    /// Why the form on this page was refused.
+    pub(crate) problem: Option<FormProblem>,
+    /// The progress, while the user follows the first steps.
+    pub(crate) guide: Option<Checklist>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct FormProblem {
+    pub(crate) message: String,
+    pub(crate) hint: String,
+    pub(crate) needs_approval: bool,
+}
+
+impl FormProblem {
+    /// `None` for an error that no change of the form can solve.
+    pub(crate) fn of(error: &PageError) -> Option<Self> {
+        let (message, hint) = match error {
+            PageError::Refused { message, hint, .. } => (message.clone(), hint.clone()),
+            PageError::Missing(message) | PageError::NeedsApproval(message) => (message.clone(), String::new()),
+            _ => return None,
+        };
+        Some(Self {
+            message,
+            hint,
+            needs_approval: matches!(error, PageError::NeedsApproval(_)),
+        })
+    }
 }
 
 impl Frame {
@@ -173,6 +204,9 @@ impl Frame {
             home: None,
             has_session: false,
             theme: "",
+            cluster_zone: zone.to_owned(),
+            problem: None,
+            guide: None,
         }
     }
 }

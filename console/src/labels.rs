@@ -1,7 +1,7 @@
 //! Labels, icons, colours and URL building that all pages share. Pure.
 
 use tresor_vocabulary::human;
-use tresor_vocabulary::values::{ConditionState, ItemState};
+use tresor_vocabulary::values::{ConditionState, ItemState, JobKind};
 use url::form_urlencoded::Serializer;
 
 /// Parses `Item.state`. An unknown state from a later version counts as failing.
@@ -41,6 +41,21 @@ impl Appearance for ItemState {
     }
 }
 
+/// The word for a state on a page, where it differs from the API's.
+pub(crate) trait Label {
+    fn label(self) -> &'static str;
+}
+
+impl Label for ConditionState {
+    fn label(self) -> &'static str {
+        match self {
+            Self::True => "met",
+            Self::False => "not met",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
 impl Appearance for ConditionState {
     fn icon(self) -> &'static str {
         match self {
@@ -56,6 +71,31 @@ impl Appearance for ConditionState {
             Self::False => "bad",
             Self::Unknown => "warn",
         }
+    }
+}
+
+/// A job's kind, in the words of the manual.
+pub(crate) fn job_kind(word: &str) -> &str {
+    match JobKind::of(word) {
+        Some(JobKind::Claim) => "setup",
+        Some(JobKind::Keys) => "key operation",
+        Some(JobKind::Delete) => "deletion",
+        Some(JobKind::Sweep) => "garbage collection",
+        Some(JobKind::Copy) => "replication",
+        Some(JobKind::Serve) => "NBD export",
+        Some(JobKind::Files) => "file-level restore",
+        Some(JobKind::Recovery) => "site recovery",
+        Some(JobKind::Locks) => "object locks",
+        Some(
+            JobKind::Backup
+            | JobKind::Restore
+            | JobKind::Verify
+            | JobKind::Catalogue
+            | JobKind::Drill
+            | JobKind::BackupCopy
+            | JobKind::Move,
+        )
+        | None => word,
     }
 }
 

@@ -8,6 +8,9 @@
 //! `routes.rs` lists all routes and the permission that each needs. `server.rs` checks a request's origin (`guard.rs`), and authenticates it
 //! (`session.rs`). Then a handler in `pages/` calls the cluster (`api.rs`), and renders a template from `templates/`. `json.rs` is the HTTP API.
 //!
+//! A form has two handlers at one path. The GET handler draws it from the request's fields, and changes nothing. So it also draws the live
+//! preview, and the form again after a refusal. `pickers/` has the controls that several forms share.
+//!
 //! [`report`] aggregates a time window, and renders it as HTML, text or CSV.
 //!
 //! # Example
@@ -18,6 +21,8 @@
 mod api;
 mod ask;
 mod clock;
+mod command_line;
+mod cures;
 mod draw;
 mod escape;
 mod file_reader;
@@ -29,6 +34,7 @@ mod labels;
 mod login_throttle;
 mod openapi;
 mod pages;
+mod pickers;
 mod reply;
 pub mod report;
 mod routes;

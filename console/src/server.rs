@@ -134,6 +134,15 @@ fn page(status: StatusCode, page: String) -> Response {
     (status, [(header::CONTENT_TYPE, HTML)], page).into_response()
 }
 
+fn secret(status: StatusCode, page: String) -> Response {
+    (
+        status,
+        [(header::CONTENT_TYPE, HTML), (header::CACHE_CONTROL, "no-store")],
+        page,
+    )
+        .into_response()
+}
+
 /// Responds with the error page. `is_change`: the request submitted a form.
 fn sorry(frame: Frame, trouble: PageError, is_change: bool) -> Response {
     let (status, text) = error_page::show(frame, trouble, is_change);
@@ -224,9 +233,19 @@ impl Console {
         if let Some(cookie) = self.door.enter(query.get("key")) {
             return go(sign_in::inside(path), Some(cookie));
         }
+        // A preview is a POST, so that its fields enter no URL. Only a GET handler sees it, so it changes nothing.
+        let is_preview = is_change && query.has("preview");
         let fields = if is_change { Fields::parse(&body) } else { query };
+        let is_change = is_change && !is_preview;
         let wanted = parts.uri.path_and_query().map_or("/", |wanted| wanted.as_str());
         match (path, is_change) {
+            // Opening a link does not use it up, because mail scanners and chat programs open links, too.
+            ("/sign-in", false) if fields.has("link") && !self.door.is_local() => {
+                return secret(StatusCode::OK, sign_in::show_link(frame, fields.get("link")));
+            }
+            ("/sign-in", true) if fields.has("link") && !self.door.is_local() => {
+                return self.sign_in_with_link(place, frame, fields.get("link")).await;
+            }
             ("/sign-in", false) => {
                 let why = if fields.is("undone", "1") { sign_in::UNDONE } else { "" };
                 return self.sign_in_page(StatusCode::OK, frame, fields.get("to"), why).await;
@@ -270,6 +289,7 @@ impl Console {
         };
         match replied {
             Ok(Reply::Page(text)) => page(StatusCode::OK, text),
+            Ok(Reply::Secret(text)) => secret(StatusCode::OK, text),
             Ok(Reply::Go(to)) => go(&to, None),
             Ok(Reply::File { name, kind, body }) => file(&name, kind, body),
             // The link's key is valid, but the cluster no longer accepts the console's login.
@@ -291,18 +311,13 @@ impl Console {
         path: &str,
         fields: Fields,
     ) -> Result<Reply, PageError> {
-        let route = routes::find(is_change, path);
-        let route = route.ok_or_else(|| PageError::Missing(String::from("The console has no such page.")))?;
-        if let Some(why) = frame.who.may(route.needs) {
-            return Err(PageError::Denied(why));
-        }
         let ask = RequestContext {
             api,
             frame,
             fields,
             now: Timestamp::now(),
         };
-        (route.run)(ask).await
+        routes::run(ask, is_change, path).await
     }
 
     /// Fills the frame with the user, the cluster's name and the alert counts.
@@ -316,6 +331,9 @@ impl Console {
             Some(_) => String::from("home"),
             None => who.cluster_name,
         };
+        if !who.zone.is_empty() {
+            frame.cluster_zone = who.zone;
+        }
         frame.not_safe = status.counts.as_ref().map_or(0, not_safe);
         frame.silent = status.silent;
         Ok(())
@@ -396,6 +414,23 @@ impl Console {
             &format!("The sign-in failed: {why}."),
         )
         .await
+    }
+
+    async fn sign_in_with_link(&self, from: IpAddr, frame: Frame, link: &str) -> Response {
+        let request = v1::RedeemSignInLinkRequest {
+            idempotency_key: random_bytes::<16>().to_vec().into(),
+            secret: link.trim().to_owned(),
+            from: from.to_string(),
+        };
+        let why = match Api::new(Arc::clone(&self.upstream), None)
+            .redeem_sign_in_link(request)
+            .await
+        {
+            Ok(session) => return go("/", Some(self.door.begin(&session.token))),
+            Err(PageError::Away(why)) => format!("The cluster is unreachable: {why}"),
+            Err(_) => String::from("This link was used before, has expired, or is incomplete."),
+        };
+        self.sign_in_page(StatusCode::UNAUTHORIZED, frame, "/", &why).await
     }
 
     async fn sign_in(&self, from: IpAddr, frame: Frame, token: &str, to: &str) -> Response {

@@ -58,7 +58,7 @@ pub(crate) fn assert_harmless(draw: impl Fn(&str) -> String) {
 pub(crate) fn drawn(handler: impl Future<Output = Result<Reply, PageError>>) -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     match runtime.expect("there is room for one").block_on(handler) {
-        Ok(Reply::Page(html)) => html,
+        Ok(Reply::Page(html) | Reply::Secret(html)) => html,
         Ok(_) => panic!("it is no page"),
         Err(trouble) => panic!("{trouble:?}"),
     }
@@ -235,5 +235,88 @@ impl Cluster {
         asked
             .map(|(_, request)| M::decode(request.clone()).expect("the console wrote it"))
             .collect()
+    }
+}
+
+fn unescaped(text: &str) -> String {
+    let entities = [
+        ("&#10;", "\n"),
+        ("&quot;", "\""),
+        ("&#39;", "'"),
+        ("&lt;", "<"),
+        ("&gt;", ">"),
+        ("&amp;", "&"),
+    ];
+    entities
+        .iter()
+        .fold(text.to_owned(), |text, (entity, plain)| text.replace(entity, plain))
+}
+
+fn attribute(tag: &str, name: &str) -> Option<String> {
+    let (_, rest) = tag.split_once(&format!(" {name}=\""))?;
+    Some(unescaped(rest.split('"').next()?))
+}
+
+/// The query that a browser without scripts sends for the untouched fields of a page.
+pub(crate) fn query_of(html: &str) -> String {
+    let mut fields: Vec<(String, String)> = Vec::new();
+    // The name of the open select, and whether it has a value yet.
+    let mut select = (String::new(), false);
+    for (tag, text) in html.split('<').filter_map(|piece| piece.split_once('>')) {
+        let name = attribute(tag, "name").unwrap_or_default();
+        let is_choice = matches!(attribute(tag, "type").as_deref(), Some("checkbox" | "radio"));
+        match tag.split(' ').next() {
+            Some("input") if !is_choice || tag.contains(" checked") => {
+                fields.push((name, attribute(tag, "value").unwrap_or_default()));
+            }
+            Some("textarea") => fields.push((name, unescaped(text))),
+            Some("select") => select = (name, false),
+            Some("option") if !select.1 || tag.ends_with(" selected") => {
+                if std::mem::replace(&mut select.1, true) {
+                    fields.pop();
+                }
+                fields.push((
+                    select.0.clone(),
+                    attribute(tag, "value").unwrap_or_else(|| unescaped(text)),
+                ));
+            }
+            _ => {}
+        }
+    }
+    url::form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(fields)
+        .finish()
+}
+
+pub(crate) fn submitted(html: &str) -> Fields {
+    Fields::parse(query_of(html).as_bytes())
+}
+
+/// A form's idempotency key, as the start of a query.
+pub(crate) const KEY: &str = "key=00000000000000000000000000000007";
+
+/// The text of a page.
+pub(crate) fn html(reply: Result<Reply, PageError>) -> String {
+    match reply {
+        Ok(Reply::Page(html) | Reply::Secret(html)) => html,
+        Ok(Reply::Go(to)) => panic!("it goes on to {to}"),
+        Ok(Reply::File { name, .. }) => panic!("it is the file {name}"),
+        Err(error) => panic!("{error:?}"),
+    }
+}
+
+/// Where a handler sends the browser.
+pub(crate) fn redirect(reply: Result<Reply, PageError>) -> String {
+    match reply {
+        Ok(Reply::Go(to)) => to,
+        other => panic!("it is no redirect: {}", html(other)),
+    }
+}
+
+pub(crate) fn done_job() -> v1::Job {
+    v1::Job {
+        id: 7,
+        state: String::from("done"),
+        ..Default::default()
     }
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 use tresor_cli_base::app::App;
 use tresor_cli_base::args::SignInVerb;
+use tresor_cli_base::cluster::Cluster;
 use tresor_cli_base::config::read_text;
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
@@ -15,6 +16,27 @@ use tresor_vocabulary::human::{self, Table};
 pub fn scope_json(scope: &v1::Scope) -> Value {
     let labels = Vec::from_iter(scope.labels.iter().map(|(key, value)| format!("{key}={value}")));
     json!({"only_vaults": scope.vaults, "only_labels": labels, "overwrite_any": scope.overwrite_any})
+}
+
+async fn link(app: &App, cluster: &Cluster, console: &str) -> Result<Answer, CliError> {
+    let console = console.trim_end_matches('/');
+    let host = console.strip_prefix("https://").unwrap_or_default();
+    if host.is_empty() || host.contains(['/', '?', '#', ' ']) {
+        return Err(CliError::usage_hint(
+            format!("{} is not the address of a console for a team", human::plain(console)),
+            "write it as https://HOST or https://HOST:PORT",
+        ));
+    }
+    let made = cluster
+        .create_sign_in_link(v1::CreateSignInLinkRequest::default())
+        .await;
+    let made = made.doing(|| String::from("could not make a sign-in link"))?;
+    let url = format!("{console}/sign-in?link={}", made.secret);
+    app.screen
+        .note("the link works once within ten minutes, and gives your rights to whoever opens it");
+    Ok(app
+        .screen
+        .answer(&json!({"url": url, "expires": made.expires}), || url.clone()))
 }
 
 pub async fn run(app: &App, verb: SignInVerb) -> Result<Answer, CliError> {
@@ -29,6 +51,7 @@ pub async fn run(app: &App, verb: SignInVerb) -> Result<Answer, CliError> {
         ..Default::default()
     };
     let all = match verb {
+        SignInVerb::Link { console } => return link(app, &cluster, &console).await,
         SignInVerb::Set {
             issuer,
             client_id,

@@ -2,22 +2,46 @@
 
 use askama::Template;
 use tresor_proto::v1;
-use tresor_vocabulary::values::ApprovalState;
+use tresor_vocabulary::values::{ApprovalState, Role};
 
 use crate::ask::RequestContext;
 use crate::frame::{Frame, Section};
+use crate::pickers::{Boxes, Select};
 use crate::reply::{PageError, Reply, page};
+
+const DAY: i64 = 86_400;
 
 #[derive(Template)]
 #[template(path = "approvals.html")]
 struct Page {
     frame: Frame,
     all: v1::Approvals,
+    people: Boxes,
+    delay: Select,
 }
 
 pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let all = ask.api.list_approvals(Default::default()).await?;
+    let tokens = ask.optional("ListTokens", super::tokens::valid(&ask)).await;
+    let admins = tokens
+        .into_iter()
+        .filter(|token| Role::of(&token.role) == Some(Role::Admin) && !token.signed_in);
+    let delay = match all.delay_seconds {
+        0 if all.required => String::from("never"),
+        0 => String::from("7d"),
+        seconds if seconds % DAY == 0 => format!("{}d", seconds / DAY),
+        seconds => format!("{seconds}s"),
+    };
     page(&Page {
+        people: Boxes::new(
+            "Administrators who approve",
+            "people",
+            &Vec::from_iter(admins.map(|token| token.name)),
+            &all.people,
+        ),
+        delay: Select::new("A request passes by itself after", "delay", delay)
+            .option("never", "Never")
+            .spans(&["1d", "3d", "7d", "14d"]),
         frame: ask.frame.titled("Approvals", Section::Cluster),
         all,
     })
@@ -32,5 +56,24 @@ pub(crate) async fn decide(ask: RequestContext) -> Result<Reply, PageError> {
             approve,
         })
         .await?;
+    Ok(Reply::Go(String::from("/approvals")))
+}
+
+pub(crate) async fn set_rule(ask: RequestContext) -> Result<Reply, PageError> {
+    let idempotency_key = ask.key()?;
+    let request = match ask.fields.is("off", "1") {
+        true => v1::RequireApprovalRequest {
+            idempotency_key,
+            off: true,
+            ..Default::default()
+        },
+        false => v1::RequireApprovalRequest {
+            idempotency_key,
+            people: ask.fields.all("people").map(str::to_owned).collect(),
+            delay: ask.text("delay"),
+            off: false,
+        },
+    };
+    ask.api.require_approval(request).await?;
     Ok(Reply::Go(String::from("/approvals")))
 }

@@ -102,7 +102,7 @@ where
                     continue;
                 }
                 Err(PageError::Refused { message, hint, .. }) => (message, hint),
-                Err(PageError::Missing(message)) => (message, String::new()),
+                Err(PageError::Missing(message) | PageError::NeedsApproval(message)) => (message, String::new()),
                 Err(trouble) => return Err(trouble),
             };
             refused.push(Refusal { name, url, why, hint });
@@ -146,21 +146,27 @@ pub(super) fn jobs_url(jobs: &[v1::Job]) -> String {
     }
 }
 
+/// The backup of one item, under the form's idempotency key.
+pub(super) fn backup_of(item: v1::Item, key: &bytes::Bytes) -> Change<v1::StartBackupRequest> {
+    let spec = item.spec.unwrap_or_default();
+    Change {
+        request: v1::StartBackupRequest {
+            idempotency_key: key_for(key, &item.id),
+            item: item.id,
+            ..v1::StartBackupRequest::default()
+        },
+        url: item_url(&spec),
+        name: spec.name,
+    }
+}
+
 pub(crate) async fn back_up(ask: RequestContext) -> Result<Reply, PageError> {
     let key = ask.key()?;
-    let changes = chosen(&ask).await?.into_iter().map(|item| {
-        let spec = item.spec.unwrap_or_default();
-        Change {
-            request: v1::StartBackupRequest {
-                idempotency_key: key_for(&key, &item.id),
-                item: item.id,
-                ..v1::StartBackupRequest::default()
-            },
-            url: item_url(&spec),
-            name: spec.name,
-        }
-    });
-    let changes = changes.collect();
+    let changes = chosen(&ask)
+        .await?
+        .into_iter()
+        .map(|item| backup_of(item, &key))
+        .collect();
     let (jobs, refused) = each(changes, AT_ONCE, |request| ask.api.start_backup(request)).await?;
     let done = match jobs.len() {
         0 => String::from("No backup was started."),

@@ -11,7 +11,8 @@ use super::vaults::StatusBadge;
 use crate::ask::RequestContext;
 use crate::frame::{Frame, Section};
 use crate::labels::{many, url};
-use crate::reply::{PageError, Reply, page};
+use crate::pickers::{Select, vault_names};
+use crate::reply::{PageError, Reply, page, secret_page};
 
 /// Clock skew against the leader above which the page warns.
 const CLOCK_MS: i64 = 60_000;
@@ -52,6 +53,8 @@ struct Page {
     back: String,
     next: String,
     limits: Vec<Limit>,
+    limited_store: Select,
+    zone: Select,
     join_why: Option<String>,
 }
 
@@ -179,12 +182,15 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         ask.api.list_workers(request),
         ask.api.list_limits(v1::ListLimitsRequest {})
     )?;
+    let vaults = vault_names(&ask).await?;
     let (back, next) = links(&ask.fields, "/cluster", &[], &workers.next_page_token);
     page(&Page {
         spare: spare(&coordinators.coordinators),
         coordinators: coordinators.coordinators.into_iter().map(coordinator).collect(),
         workers: workers.workers.into_iter().map(worker).collect(),
         limits: limits.limits.into_iter().map(limit).collect(),
+        limited_store: Select::new("Store of vault", "store", "").names(vaults),
+        zone: Select::new("Zone of the cluster", "zone", &ask.frame.cluster_zone).zones(),
         join_why: ask.frame.who.may("CreateJoinToken"),
         frame: ask.frame.titled("Cluster", Section::Cluster),
         back,
@@ -203,7 +209,7 @@ pub(crate) async fn join(ask: RequestContext) -> Result<Reply, PageError> {
         ask.api.create_join_token(request),
         ask.api.who_am_i(v1::WhoAmIRequest {})
     )?;
-    page(&Join {
+    secret_page(&Join {
         until: ask.frame.clock.full(&made.expires),
         command: format!(
             "tresor setup hypervisor --join {} --token-file join-token",
@@ -247,6 +253,8 @@ mod tests {
                 ..v1::LimitSubject::default()
             };
             let page = Page {
+                limited_store: Select::new("Store", "store", name),
+                zone: Select::new("Zone", "zone", name),
                 frame: frame(),
                 coordinators: vec![coordinator(voter(name, true))],
                 spare: String::new(),
@@ -283,7 +291,7 @@ mod tests {
         };
         let cluster = Cluster::new().answers("CreateJoinToken", &made).answers("WhoAmI", &me);
         let form = "key=00000000000000000000000000000007";
-        let Reply::Page(html) = join(cluster.ask(form)).await.unwrap() else {
+        let Reply::Secret(html) = join(cluster.ask(form)).await.unwrap() else {
             panic!("it is a page");
         };
         assert!(html.contains("tresor_join_1") && html.contains("--join c1:7700,c2:7700"));

@@ -39,6 +39,14 @@ pub(crate) fn show(frame: Frame, trouble: PageError, is_change: bool) -> (Status
             String::from("Open the link that `tresor console` has printed."),
         ),
         PageError::Denied(message) => (StatusCode::FORBIDDEN, "Permission denied", message, String::new()),
+        PageError::NeedsApproval(message) => (
+            StatusCode::FORBIDDEN,
+            "Approval needed",
+            message,
+            String::from(
+                "Another administrator decides under Cluster, Approvals. Then go back, and send the form again.",
+            ),
+        ),
         PageError::Missing(message) => (StatusCode::NOT_FOUND, "Not found", message, String::new()),
         PageError::Refused {
             kind,

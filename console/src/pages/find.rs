@@ -44,7 +44,7 @@ async fn by_id(ask: &RequestContext, text: &str) -> Vec<SearchHit> {
         found.push(SearchHit {
             name: format!("Job {id}"),
             url: job_url(&job),
-            about: format!("{} of {}, {}", job.kind, job.item, job.state),
+            about: format!("{} of {}, {}", crate::labels::job_kind(&job.kind), job.item, job.state),
             standing: None,
         });
     }
@@ -139,7 +139,7 @@ mod tests {
     async fn leads_to(cluster: &Cluster, text: &str) -> String {
         match show(cluster.ask(&format!("q={text}"))).await.unwrap() {
             Reply::Go(to) => to,
-            Reply::Page(html) => html,
+            Reply::Page(html) | Reply::Secret(html) => html,
             Reply::File { .. } => panic!("it is no file"),
         }
     }

@@ -6,16 +6,18 @@ use jiff::{SignedDuration, Timestamp};
 use tresor_proto::v1;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::shell;
-use tresor_vocabulary::values::{ConditionState, ItemState, JobKind, JobState};
+use tresor_vocabulary::values::{ConditionReason, ConditionState, Cure, ItemState, JobKind, JobState};
 
 use super::items::{brief_why, host_of, item_url};
 use super::job_display::{job_url, result, sign, took};
 use super::vaults::StatusBadge;
 use crate::ask::RequestContext;
 use crate::clock::Clock;
+use crate::cures::CureButton;
 use crate::draw::{self, Dot};
 use crate::frame::{Frame, Section};
-use crate::labels::{Appearance, count, item_state, many, url};
+use crate::labels::{Appearance, Label as _, count, item_state, many, url};
+use crate::pickers::{Select, vault_names};
 use crate::reply::{PageError, Reply, page};
 use crate::report::recovery::DrillsRow;
 
@@ -115,6 +117,8 @@ struct Page {
     verify_why: Option<String>,
     drill_why: Option<String>,
     conditions: Vec<ConditionRow>,
+    /// None if the user may not copy points, or there is no other vault.
+    copy_target: Option<Select>,
     /// The evidence of drills: labels and values.
     drills: Vec<(&'static str, String)>,
     change_why: Option<String>,
@@ -149,12 +153,8 @@ fn about(point: &v1::Point, clock: &Clock) -> Vec<String> {
     if !point.group.is_empty() {
         about.push(String::from("Part of a consistency group."));
     }
-    about.extend(
-        point
-            .immutable_until
-            .iter()
-            .map(|(store, until)| format!("Immutable until {} in store {store}.", clock.short(until))),
-    );
+    let immutable = point.immutable_until.values().max();
+    about.extend(immutable.map(|until| format!("Immutable until {}.", clock.short(until))));
     about.extend((!point.suspect.is_empty()).then(|| clock.sentence(&point.suspect)));
     about.extend(point.notes.iter().map(|note| clock.sentence(note)));
     about
@@ -272,7 +272,7 @@ fn alarm(item: &v1::Item, standing: ItemState, because: &[String], ask: &Request
         ItemState::Late => "Not safe: its backup is late",
         ItemState::Never => "Not safe: it has never been backed up",
         ItemState::NeedsDrill => "Not safe: no drill has passed in time",
-        ItemState::AtRisk => "Not safe: one of its conditions is false or unknown",
+        ItemState::AtRisk => "Not safe: a restore may not be possible, or may lack a protection",
         _ => return None,
     };
     let clock = &ask.frame.clock;
@@ -303,10 +303,19 @@ struct ConditionRow {
     why: String,
     evidence: String,
     cure: String,
+    /// Only if the user's role allows it.
+    button: Option<CureButton>,
 }
 
-fn conditions(conditions: &[v1::Condition], clock: &Clock) -> Vec<ConditionRow> {
+fn conditions(item: &v1::Item, frame: &Frame) -> Vec<ConditionRow> {
+    let (clock, vault) = (&frame.clock, item.spec.as_ref().map_or("", |spec| &spec.vault));
+    let button = |cure: Cure| CureButton::new(cure, if cure.is_for_item() { &item.id } else { vault }, &frame.who);
     let row = |condition: &v1::Condition| ConditionRow {
+        button: condition
+            .reason()
+            .and_then(ConditionReason::cure)
+            .map(button)
+            .filter(CureButton::is_allowed),
         kind: condition.kind.clone(),
         state: condition.state().unwrap_or(ConditionState::Unknown),
         why: condition.why.clone(),
@@ -317,7 +326,7 @@ fn conditions(conditions: &[v1::Condition], clock: &Clock) -> Vec<ConditionRow> 
         },
         cure: condition.cure.clone(),
     };
-    conditions.iter().map(row).collect()
+    item.conditions.iter().map(row).collect()
 }
 
 fn drills(drills: Option<v1::ItemDrills>, clock: &Clock) -> Vec<(&'static str, String)> {
@@ -396,6 +405,8 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         policy(&ask, &spec.policy),
         older(&ask, wanted, known)
     )?;
+    let mut other_vaults = ask.optional("StartBackupCopy", vault_names(&ask)).await;
+    other_vaults.retain(|name| *name != spec.vault);
     let clock = &ask.frame.clock;
     let reasons: Vec<String> = explained.iter().map(|sentence| clock.sentence(sentence)).collect();
     let who = &ask.frame.who;
@@ -486,7 +497,8 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         remove_why: who.may("RemovePoint"),
         verify_why: who.may("StartVerify"),
         drill_why: who.may("StartDrill"),
-        conditions: conditions(&item.conditions, &ask.frame.clock),
+        copy_target: (!other_vaults.is_empty()).then(|| Select::new("Vault", "to", "").names(&other_vaults)),
+        conditions: conditions(&item, &ask.frame),
         drills: drills(item.drills.clone(), &ask.frame.clock),
         change_why: who.may("UpdateItem"),
         frame: ask.frame.titled(spec.name.as_str(), Section::Items),
@@ -511,7 +523,7 @@ fn job_row(job: &v1::Job, clock: &Clock) -> JobRow {
     let attempt = job.attempts.last();
     JobRow {
         url: job_url(job),
-        kind: job.kind.clone(),
+        kind: crate::labels::job_kind(&job.kind).to_owned(),
         started: clock.short(attempt.map_or(&job.created, |attempt| &attempt.started)),
         sign: sign(job),
         result: result(job, clock),

@@ -1,6 +1,7 @@
 //! Edits an item's name, labels, host and disk paths, and moves it into another vault.
 
 use askama::Template;
+use futures::try_join;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 
@@ -9,12 +10,10 @@ use super::restore::hosts;
 use crate::ask::RequestContext;
 use crate::frame::{Frame, Section};
 use crate::labels::url;
+use crate::pickers::{Select, policy_names, vault_names, worker_names};
 use crate::reply::{PageError, Reply, page};
 
-#[derive(Template)]
-#[template(path = "item_edit.html")]
 struct Page {
-    frame: Frame,
     item: v1::Item,
     spec: v1::ItemSpec,
     labels: String,
@@ -30,16 +29,39 @@ async fn read(ask: &RequestContext) -> Result<Page, PageError> {
         .await?;
     let spec = item.spec.take().unwrap_or_default();
     let labels = Vec::from_iter(spec.labels.iter().map(|(key, value)| format!("{key}={value}"))).join(", ");
-    Ok(Page {
-        frame: ask.frame.clone().titled(format!("Edit {}", spec.name), Section::Items),
+    Ok(Page { item, spec, labels })
+}
+
+#[derive(Template)]
+#[template(path = "item_edit.html")]
+struct EditPage {
+    frame: Frame,
+    item: v1::Item,
+    spec: v1::ItemSpec,
+    labels: String,
+    host: Select,
+    /// None without another vault.
+    vault: Option<Select>,
+    policy: Select,
+}
+
+pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
+    let Page { item, spec, labels } = read(&ask).await?;
+    let (workers, mut vaults, policies) = try_join!(worker_names(&ask), vault_names(&ask), policy_names(&ask))?;
+    vaults.retain(|name| *name != spec.vault);
+    page(&EditPage {
+        frame: ask.frame.titled(format!("Edit {}", spec.name), Section::Items),
+        host: Select::new("Host", "host", &spec.host)
+            .option("", "Any worker")
+            .names(workers),
+        vault: (!vaults.is_empty()).then(|| Select::new("New vault", "to", "").names(&vaults)),
+        policy: Select::new("Policy after the move", "policy", &spec.policy)
+            .option("", "None")
+            .names(policies),
         item,
         spec,
         labels,
     })
-}
-
-pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
-    page(&read(&ask).await?)
 }
 
 /// The move that a form asks for. Unchanged fields are left out, so that an older coordinator gets none of them.
@@ -95,9 +117,7 @@ pub(crate) async fn move_to_vault(ask: RequestContext) -> Result<Reply, PageErro
 }
 
 pub(crate) async fn change(ask: RequestContext) -> Result<Reply, PageError> {
-    let Page {
-        item, mut spec, labels, ..
-    } = read(&ask).await?;
+    let Page { item, mut spec, labels } = read(&ask).await?;
     spec.name = ask.text("name");
     // A label's value may contain a comma, so an unchanged field is not parsed.
     if ask.text("labels") != labels {

@@ -278,7 +278,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         retry_why: ask.frame.who.may("RetryJob"),
         limit_why: ask.frame.who.may("SetLimit"),
         frame: {
-            let title = format!("{} of {}", job.kind, subject(&job));
+            let title = format!("{} of {}", crate::labels::job_kind(&job.kind), subject(&job));
             ask.frame.titled(title, Section::Jobs)
         },
         item: if job.item_id.is_empty() {

@@ -87,7 +87,7 @@ fn row(job: &v1::Job, ask: &RequestContext) -> Row {
         id: job.id,
         subject: subject(job),
         url: job_url(job),
-        kind: job.kind.clone(),
+        kind: crate::labels::job_kind(&job.kind).to_owned(),
         place: place(job),
         sign: sign(job),
         progress: progress(job, ask.now),

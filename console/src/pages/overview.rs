@@ -4,22 +4,23 @@ use askama::Template;
 use futures::try_join;
 use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
-use tresor_vocabulary::shell;
-use tresor_vocabulary::values::{CauseKind, ItemState, JobKind};
+use tresor_vocabulary::values::{CauseKind, Cure, ItemState, JobKind};
 
+use super::first_steps::{Checklist, Progress as FirstSteps};
 use super::items::{by_state, url_of};
 use super::job_display::{Progress, job_url, place, progress, result, sign, subject};
 use super::vaults::{Row as Vault, StatusBadge, row as vault_row};
 use crate::ask::RequestContext;
 use crate::clock::Clock;
+use crate::cures::CureButton;
 use crate::draw;
 use crate::frame::{CurrentUser, Frame, Section, not_safe};
-use crate::labels::{Appearance, count, item_state, many, url};
+use crate::labels::{Appearance, count, item_state, job_kind, many, url};
 use crate::reply::{PageError, Reply, page};
 
 /// Running jobs that the page shows.
 const JOBS: u32 = 5;
-const VAULTS: u32 = 3;
+const VAULTS: usize = 3;
 /// Causes that the page shows. The cluster lists only a few unrelated items, and counts the rest.
 const CAUSES: usize = 20;
 
@@ -53,8 +54,7 @@ struct CauseRow {
     what: String,
     why: String,
     actions: Vec<Action>,
-    /// The vault whose damaged items the user may back up now; may be empty.
-    back_up_in: String,
+    cures: Vec<CureButton>,
     command: String,
 }
 
@@ -95,10 +95,10 @@ struct Page {
     running_text: String,
     proofs: Vec<RestoreEvidence>,
     vaults: Vec<Vault>,
-    /// The command that prints the recovery kit, or confirms the copy of the cluster key.
-    kit: String,
-    protect_why: Option<String>,
-    policy_why: Option<String>,
+    checklist: Checklist,
+    /// The number of VMs that nobody protects; empty if there is none.
+    unprotected: String,
+    lacks_channel: bool,
 }
 
 /// A standby site protects no item of its own, and needs no first steps.
@@ -187,6 +187,8 @@ fn actions(cause: &v1::Cause, who: &CurrentUser) -> Vec<Action> {
         _ => {}
     }
     match cause.kind() {
+        // A warning's cure leads to a better page than a list.
+        _ if name.is_empty() && cause.cure().is_some() => {}
         Some(CauseKind::Host) if cause.items > 0 => {
             // Include the host's items that have not missed a backup yet.
             let there = url("/restore-many", &[("all", "1"), ("host", name)]);
@@ -205,6 +207,21 @@ fn actions(cause: &v1::Cause, who: &CurrentUser) -> Vec<Action> {
         Some(CauseKind::Item) | None => {}
     }
     actions
+}
+
+fn cures(cause: &v1::Cause, who: &CurrentUser) -> Vec<CureButton> {
+    let back_up = || {
+        let which = cause.which.as_ref().filter(|_| cause.items > 0)?;
+        Some(CureButton::back_up_all(&which.vault, &which.state, who))
+    };
+    let own = match (cause.cure(), cause.cure_subject.as_str()) {
+        (Some(Cure::BackUp), "") => back_up(),
+        // The cause's own link leads there.
+        (Some(Cure::ShowVault), vault) if vault == cause.name => None,
+        (cure, subject) => cure.map(|cure| CureButton::new(cure, subject, who)),
+    };
+    let of_damage = back_up().filter(|_| cause.kind() == Some(CauseKind::Damage));
+    of_damage.into_iter().chain(own).collect()
 }
 
 /// A warning is one text with its advice. Only its first clause makes a heading.
@@ -230,13 +247,7 @@ fn need(cause: &v1::Cause, frame: &Frame) -> CauseRow {
         what: frame.clock.sentence(what),
         why: frame.clock.sentence(why),
         actions: actions(cause, &frame.who),
-        back_up_in: match cause.kind() == Some(CauseKind::Damage)
-            && cause.items > 0
-            && frame.who.may("StartBackup").is_none()
-        {
-            true => cause.name.clone(),
-            false => String::new(),
-        },
+        cures: cures(cause, &frame.who),
         command: cause.hint.clone(),
     }
 }
@@ -296,18 +307,14 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         count: true,
         ..v1::ListJobsRequest::default()
     };
-    let vaults = v1::ListVaultsRequest {
-        page_size: VAULTS,
-        ..v1::ListVaultsRequest::default()
-    };
     let api = &ask.api;
-    let (status, running, verified, restored, drilled, vaults) = try_join!(
+    let (status, running, verified, restored, drilled, first_steps) = try_join!(
         api.get_status(v1::GetStatusRequest { brief: true }),
         api.list_jobs(running),
         api.list_jobs(newest("verify")),
         api.list_jobs(newest("restore")),
         api.list_jobs(newest("drill")),
-        api.list_vaults(vaults),
+        FirstSteps::fetch(&ask),
     )?;
     if status.counts.is_none() && status.items > 0 {
         let why = "this cluster is older than its console, and does not report the states of its items";
@@ -330,12 +337,12 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let running_rows = running.jobs.iter().map(|job| Running {
         subject: subject(job),
         url: job_url(job),
-        about: format!("{} {}", job.kind, place(job)),
+        about: format!("{} {}", job_kind(&job.kind), place(job)),
         progress: progress(job, ask.now),
     });
     let verdict = status.verdict.unwrap_or_else(|| by_counts(&counts));
     page(&Page {
-        answer: answer(&verdict, &counts).or_else(|| standby_answer(&vaults.vaults)),
+        answer: answer(&verdict, &counts).or_else(|| standby_answer(&first_steps.vaults)),
         share: draw::share(&protected),
         states: states
             .iter()
@@ -364,15 +371,13 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
             running => format!("All {}", many(running, "job")),
         },
         proofs: proofs.into_iter().flatten().collect(),
-        kit: match vaults.vaults.as_slice() {
-            [] => String::new(),
-            [first, ..] if first.key_copy_confirmed => String::new(),
-            _ if ask.frame.home.is_none() => String::from("tresor cluster confirm-key"),
-            [first, ..] => format!("tresor vault recovery-kit {}", shell::word(&first.name)),
+        checklist: first_steps.checklist(frame),
+        unprotected: match status.new_machines {
+            0 => String::new(),
+            some => many(some, "VM"),
         },
-        vaults: vaults.vaults.into_iter().map(vault_row).collect(),
-        protect_why: frame.who.may("ProtectItem"),
-        policy_why: frame.who.may("CreatePolicy"),
+        lacks_channel: !first_steps.has_channel && !frame.who.is_limited,
+        vaults: first_steps.vaults.into_iter().take(VAULTS).map(vault_row).collect(),
         frame: ask.frame.titled("Overview", Section::Overview),
     })
 }

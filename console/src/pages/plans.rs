@@ -3,11 +3,16 @@
 use askama::Template;
 use tresor_proto::v1;
 use tresor_vocabulary::human;
-use tresor_vocabulary::values::{ConditionState, PlanRole, PlanState, RunKind, RunState};
+use tresor_vocabulary::values::{
+    ConditionState, PlanConditionKind, PlanRole, PlanState, RunKind, RunState, VaultState,
+};
 
+use super::confirmation::Confirmation;
 use crate::ask::RequestContext;
+use crate::command_line::CommandLine;
 use crate::frame::{Frame, Section};
 use crate::labels::url;
+use crate::pickers::LIST_MAX;
 use crate::reply::{PageError, Reply, page};
 
 #[derive(Template)]
@@ -15,6 +20,8 @@ use crate::reply::{PageError, Reply, page};
 struct List {
     frame: Frame,
     plans: Vec<v1::RecoveryPlan>,
+    /// The standby vaults whose plan has not arrived.
+    waiting: Vec<v1::Vault>,
 }
 
 #[derive(Template)]
@@ -29,6 +36,40 @@ struct Page {
     sites: [SiteCard; 2],
     /// What an unplanned failover to this site would do.
     preview: Option<v1::FailoverPreview>,
+}
+
+impl Page {
+    fn command(&self, verb: &str) -> CommandLine {
+        CommandLine::new("tresor recovery")
+            .argument(verb)
+            .argument(&self.plan.name)
+    }
+
+    fn is_primary(&self) -> bool {
+        self.plan.role() == Some(PlanRole::Primary)
+    }
+
+    /// Whether a standby has ever reported on this plan.
+    fn is_paired(&self) -> bool {
+        let is_report = |condition: &v1::RecoveryCondition| {
+            condition.kind() == Some(PlanConditionKind::Start) && !condition.evidence_at.is_empty()
+        };
+        !self.is_primary() || self.plan.conditions.iter().any(is_report)
+    }
+
+    fn edit_url(&self) -> String {
+        url("/plan/edit", &[("vault", &self.plan.vault)])
+    }
+}
+
+/// The title of a run.
+fn run_name(run: &v1::RecoveryRun) -> String {
+    match run.kind() {
+        Some(RunKind::Drill) => String::from("Test failover"),
+        Some(RunKind::Release) => String::from("Handover"),
+        Some(RunKind::Failover) => String::from("Failover"),
+        _ => run.kind.clone(),
+    }
 }
 
 struct SiteCard {
@@ -106,19 +147,37 @@ fn rpo(plan: &v1::RecoveryPlan) -> String {
 
 pub(crate) async fn list(ask: RequestContext) -> Result<Reply, PageError> {
     let plans = ask.api.list_recovery_plans(Default::default()).await?.plans;
+    // A link may know only the plan's vault.
+    let vault = ask.text("vault");
+    if let Some(plan) = plans
+        .iter()
+        .find(|plan| !vault.is_empty() && [&plan.vault, &plan.vault_id].contains(&&vault))
+    {
+        return Ok(Reply::Go(url("/plan", &[("name", &plan.vault_id)])));
+    }
+    let request = v1::ListVaultsRequest {
+        page_size: LIST_MAX,
+        ..Default::default()
+    };
+    let mut waiting = ask.optional("ListVaults", ask.api.list_vaults(request)).await.vaults;
+    waiting.retain(|vault| {
+        vault.state() == Some(VaultState::Standby) && plans.iter().all(|plan| plan.vault_id != vault.id)
+    });
     page(&List {
         frame: ask.frame.titled("Recovery plans", Section::Recovery),
         plans,
+        waiting,
     })
 }
 
+async fn fetch_plan(ask: &RequestContext) -> Result<v1::RecoveryPlan, PageError> {
+    ask.api
+        .get_recovery_plan(v1::GetRecoveryPlanRequest { name: ask.text("name") })
+        .await
+}
+
 pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
-    let plan = ask
-        .api
-        .get_recovery_plan(v1::GetRecoveryPlanRequest {
-            name: ask.fields.get("name").to_owned(),
-        })
-        .await?;
+    let plan = fetch_plan(&ask).await?;
     let mut runs = Vec::from_iter(plan.run.iter().chain(&plan.drill).cloned());
     runs.sort_by_key(|run| std::cmp::Reverse(run.id));
     let is_idle = plan.run.as_ref().is_none_or(|run| !run.is_active());
@@ -144,6 +203,84 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         runs,
         is_idle,
     })
+}
+
+/// The beginning of a page that asks about a change of this plan. The user must type its name.
+fn about(plan: &v1::RecoveryPlan, action: &'static str) -> Confirmation {
+    Confirmation {
+        section: Section::Recovery,
+        action,
+        fields: vec![("name", plan.vault_id.clone())],
+        typed: plan.name.clone(),
+        back: url("/plan", &[("name", &plan.vault_id)]),
+        ..Confirmation::default()
+    }
+}
+
+pub(crate) async fn ask_removal(ask: RequestContext) -> Result<Reply, PageError> {
+    let plan = fetch_plan(&ask).await?;
+    let confirmation = Confirmation {
+        title: format!("Remove plan {}", plan.name),
+        paragraphs: vec![
+            format!(
+                "The replication ends, and site {} can no longer start these VMs in a failover.",
+                plan.other_site
+            ),
+            String::from("The VMs keep running, and their policies protect them."),
+        ],
+        button: String::from("Remove the plan"),
+        command: CommandLine::new("tresor recovery remove")
+            .argument(&plan.name)
+            .to_string(),
+        ..about(&plan, "/plan/remove")
+    };
+    confirmation.show(ask)
+}
+
+pub(crate) async fn remove(ask: RequestContext) -> Result<Reply, PageError> {
+    let (idempotency_key, plan) = (ask.key()?, fetch_plan(&ask).await?);
+    ask.check_typed(&plan.name)?;
+    let name = plan.vault_id;
+    ask.api
+        .remove_recovery_plan(v1::RecoveryPlanRequest { idempotency_key, name })
+        .await?;
+    Ok(Reply::Go(String::from("/plans")))
+}
+
+pub(crate) async fn ask_forget_standby(ask: RequestContext) -> Result<Reply, PageError> {
+    let plan = fetch_plan(&ask).await?;
+    let confirmation = Confirmation {
+        title: format!("Forget the standby of plan {}", plan.name),
+        paragraphs: vec![
+            format!(
+                "The plan no longer expects reports from site {}. Nothing then checks that its VMs can start there.",
+                plan.other_site
+            ),
+            String::from(
+                "The replication goes on, and the standby's key stays valid. Its next report undoes this change.",
+            ),
+        ],
+        button: String::from("Forget the standby"),
+        command: CommandLine::new("tresor recovery forget")
+            .argument(&plan.name)
+            .flag("standby", true)
+            .to_string(),
+        ..about(&plan, "/plan/forget-standby")
+    };
+    confirmation.show(ask)
+}
+
+pub(crate) async fn forget_standby(ask: RequestContext) -> Result<Reply, PageError> {
+    let (idempotency_key, plan) = (ask.key()?, fetch_plan(&ask).await?);
+    ask.check_typed(&plan.name)?;
+    let request = v1::ForgetRecoveryPartRequest {
+        idempotency_key,
+        name: plan.vault_id.clone(),
+        standby: true,
+        ..Default::default()
+    };
+    ask.api.forget_recovery_part(request).await?;
+    Ok(Reply::Go(url("/plan", &[("name", &plan.vault_id)])))
 }
 
 macro_rules! action {

@@ -4,14 +4,19 @@ use askama::Template;
 use tresor_proto::v1;
 use tresor_vocabulary::shell;
 
-use crate::ask::{Fields, RequestContext};
+use super::first_steps;
+use super::policy_form::{self, PolicyForm, drills_of};
+use crate::ask::RequestContext;
 use crate::clock::Clock;
 use crate::frame::{Frame, Section};
 use crate::labels::{count, many, url};
+use crate::pickers::{RetentionPicker, vault_names};
 use crate::reply::{PageError, Reply, page};
 
 /// Upcoming backups in the preview.
-const RUNS: u32 = 5;
+const RUNS: usize = 5;
+/// The runs from which the timeline takes the usual time between backups.
+const SAMPLED_RUNS: u32 = 15;
 /// Expiring points that the preview lists.
 const NAMED: usize = 8;
 
@@ -20,8 +25,8 @@ struct Preview {
     /// When the next backups begin, in the policy's time zone.
     runs: Vec<String>,
     zone: String,
-    /// Points per item in the steady state.
-    held: String,
+    /// The timeline of the kept points; may be empty.
+    timeline: String,
     /// The effect of the retention on one item's points.
     points: Option<Points>,
 }
@@ -44,7 +49,7 @@ struct Page {
     items: u64,
     items_text: String,
     spec: v1::PolicySpec,
-    copies: v1::BackupCopies,
+    form: PolicyForm,
     /// The item whose points the preview uses.
     item: String,
     /// None if the preview failed. Then `unclear` says why.
@@ -57,28 +62,6 @@ struct Page {
     why: Option<String>,
 }
 
-fn spec_of(fields: &Fields) -> v1::PolicySpec {
-    let text = |name: &str| fields.get(name).trim().to_owned();
-    let windows = fields.get("windows").lines().map(str::trim);
-    v1::PolicySpec {
-        name: text("called"),
-        schedule: text("schedule"),
-        zone: text("zone"),
-        windows: windows.filter(|line| !line.is_empty()).map(str::to_owned).collect(),
-        jitter: text("jitter"),
-        retention: text("retention"),
-        priority: fields.get("priority").trim().parse().unwrap_or_default(),
-        late_after: text("late_after"),
-        together: text("together"),
-        drills: None,
-        copies: Some(v1::BackupCopies {
-            vault: text("copy_to"),
-            retention: text("copy_retention"),
-        })
-        .filter(|_| fields.all("copy_to").next().is_some()),
-    }
-}
-
 /// The defaults of a new policy.
 fn usual(zone: &str) -> v1::PolicySpec {
     v1::PolicySpec {
@@ -89,6 +72,13 @@ fn usual(zone: &str) -> v1::PolicySpec {
         late_after: String::from("26h"),
         ..v1::PolicySpec::default()
     }
+}
+
+/// The usual time between these runs, in hours. None without two runs.
+fn interval(runs: &[String]) -> Option<f64> {
+    let time = |run: Option<&String>| run?.parse::<jiff::Timestamp>().ok();
+    let span = time(runs.last())?.duration_since(time(runs.first())?).as_secs_f64() / 3600.0;
+    (span > 0.0).then(|| span / (runs.len() - 1) as f64)
 }
 
 fn points(clock: &Clock, verdicts: &[v1::PointVerdict]) -> Option<Points> {
@@ -122,8 +112,8 @@ async fn previewed(
             ..spec.clone()
         }),
         item: item.to_owned(),
-        runs: RUNS,
-        ..v1::PreviewPolicyRequest::default()
+        runs: SAMPLED_RUNS,
+        name: ask.fields.get("name").to_owned(),
     };
     let preview = match ask.api.preview_policy(request).await {
         Ok(preview) => preview,
@@ -132,9 +122,12 @@ async fn previewed(
     };
     let clock = Clock::new(ask.now, &preview.zone);
     Ok(Ok(Preview {
-        runs: preview.runs.iter().map(|run| clock.run(run)).collect(),
+        timeline: RetentionPicker::rules(&spec.retention)
+            .zip(interval(&preview.runs))
+            .map(|(rules, interval)| crate::draw::kept(&rules, interval))
+            .unwrap_or_default(),
+        runs: preview.runs.iter().take(RUNS).map(|run| clock.run(run)).collect(),
         zone: clock.name().to_owned(),
-        held: count(preview.points_held),
         points: points(&clock, &preview.points),
         words: preview.words,
     }))
@@ -153,9 +146,9 @@ async fn draw(ask: RequestContext, wrong: Option<String>) -> Result<Reply, PageE
         _ => ask.api.get_policy(v1::GetPolicyRequest { name: name.clone() }).await?,
     };
     let spec = match (fields.is("edit", "1"), &known.spec) {
-        (true, _) => spec_of(fields),
+        (true, _) => policy_form::read(fields),
         (false, Some(spec)) => spec.clone(),
-        (false, None) => usual(ask.frame.clock.name()),
+        (false, None) => usual(&ask.frame.cluster_zone),
     };
     let item = match fields.get("item").trim() {
         "" if known.items > 0 && !fields.is("edit", "1") => any_item(&ask, &name).await?,
@@ -165,6 +158,8 @@ async fn draw(ask: RequestContext, wrong: Option<String>) -> Result<Reply, PageE
         Ok(preview) => (Some(preview), String::new()),
         Err(unclear) => (None, unclear),
     };
+    let had_drills = known.spec.as_ref().and_then(drills_of).is_some() || fields.is("had_drills", "1");
+    let form = PolicyForm::new(&spec, &vault_names(&ask).await?, had_drills);
     let is_old = fields.number("version").is_some_and(|version| version != known.version);
     let method = if name.is_empty() {
         "CreatePolicy"
@@ -183,7 +178,7 @@ async fn draw(ask: RequestContext, wrong: Option<String>) -> Result<Reply, PageE
             (Some(version), None) => version,
             _ => known.version,
         },
-        copies: spec.copies.clone().unwrap_or_default(),
+        form,
         items: known.items,
         items_text: many(known.items, "item"),
         name,
@@ -248,6 +243,18 @@ fn command(known: &v1::PolicySpec, spec: &v1::PolicySpec) -> String {
     } else if before != copies {
         options.extend([("copy-to", copies.vault), ("copy-retention", copies.retention)]);
     }
+    let [drills_before, drills] = [known, spec].map(|spec| drills_of(spec).cloned());
+    match drills {
+        _ if drills == drills_before => {}
+        None => options.push(("drill-every", String::from("off"))),
+        Some(drills) => {
+            let checks = drills.checks.unwrap_or_default();
+            options.push(("drill-every", drills.every));
+            options.extend(drills.windows.into_iter().map(|window| ("drill-window", window)));
+            options.extend(checks.checks.into_iter().map(|check| ("drill-check", check)));
+            options.extend(tresor_proto::some(checks.timeout).map(|timeout| ("drill-timeout", timeout)));
+        }
+    }
     let (verb, name) = match known.name.as_str() {
         "" => ("create", &spec.name),
         _ if options.is_empty() && flags.is_empty() => ("show", &known.name),
@@ -261,17 +268,20 @@ fn command(known: &v1::PolicySpec, spec: &v1::PolicySpec) -> String {
 }
 
 /// Redirects to the saved policy, or shows the form again with the error.
-async fn saved(ask: RequestContext, answer: Result<v1::Policy, PageError>) -> Result<Reply, PageError> {
+async fn saved(mut ask: RequestContext, answer: Result<v1::Policy, PageError>) -> Result<Reply, PageError> {
     match answer {
         Ok(policy) => {
             let name = policy.spec.unwrap_or_default().name;
-            Ok(Reply::Go(url("/policy", &[("name", &name)])))
+            first_steps::go_on(&ask, url("/policy", &[("name", &name)])).await
         }
         Err(PageError::Refused { message, hint, .. }) => {
             let wrong = match hint.as_str() {
                 "" => message,
                 hint => format!("{message} ({hint})"),
             };
+            if first_steps::is_guided(&ask) {
+                ask.frame.guide = Some(first_steps::read(&ask).await?);
+            }
             draw(ask, Some(wrong)).await
         }
         Err(trouble) => Err(trouble),
@@ -281,7 +291,7 @@ async fn saved(ask: RequestContext, answer: Result<v1::Policy, PageError>) -> Re
 pub(crate) async fn create(ask: RequestContext) -> Result<Reply, PageError> {
     let request = v1::CreatePolicyRequest {
         idempotency_key: ask.key()?,
-        spec: Some(spec_of(&ask.fields)),
+        spec: Some(policy_form::read(&ask.fields)),
     };
     let answer = ask.api.create_policy(request).await;
     saved(ask, answer).await
@@ -293,7 +303,7 @@ pub(crate) async fn change(ask: RequestContext) -> Result<Reply, PageError> {
         idempotency_key: ask.key()?,
         name: ask.fields.get("name").to_owned(),
         version: ask.fields.number("version").unwrap_or_default(),
-        spec: Some(spec_of(&ask.fields)),
+        spec: Some(policy_form::read(&ask.fields)),
     };
     let answer = ask.api.update_policy(request).await;
     saved(ask, answer).await

@@ -6,12 +6,15 @@ use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::human;
 
-use super::bulk::{AT_ONCE, Change, check_seen, digest, each, outcome};
+use super::bulk::{AT_ONCE, Change, backup_of, check_seen, digest, each, jobs_url, outcome};
 use super::error_page::worded;
+use super::first_steps;
 use super::items::{POLICIES, item_url};
 use crate::ask::{Fields, RequestContext, key_for};
+use crate::command_line::CommandLine;
 use crate::frame::{Frame, Section};
 use crate::labels::{count, many, url};
+use crate::pickers::vault_names;
 use crate::reply::{PageError, Reply, page};
 
 pub(crate) mod lines;
@@ -22,6 +25,10 @@ const PAGE: u32 = 1000;
 const PAGES: usize = 10;
 /// The preselected policy.
 const DEFAULT: &str = "default";
+/// The preselected vault.
+const MAIN: &str = "main";
+/// The commands that the preview shows.
+const COMMANDS: usize = 5;
 
 struct Row {
     /// The checkbox's value: see [`value`].
@@ -50,6 +57,8 @@ struct Page {
     /// The count and fingerprint of all matches, if they exceed the page.
     all: Option<(String, String)>,
     is_all: bool,
+    backs_up: bool,
+    commands: Vec<CommandLine>,
     lines: Vec<String>,
     policies: Vec<String>,
     policy: String,
@@ -211,20 +220,36 @@ async fn plan(ask: &RequestContext, chosen: &[v1::Machine], policy: &str) -> Res
     Ok(Some(plan))
 }
 
+/// The commands for the first of the selected items.
+fn commands(ask: &RequestContext, chosen: &[v1::Machine], (policy, vault): (&str, &str)) -> Vec<CommandLine> {
+    let protect = |name: &str| CommandLine::new("tresor item protect").argument(name);
+    let machines = chosen
+        .iter()
+        .map(|machine| protect(&machine.name).option("machine", locator(machine)));
+    let of_disks = disks(ask).unwrap_or_default().into_iter().map(|spec| {
+        let host = Some(format!("{}:", spec.host))
+            .filter(|_| !spec.host.is_empty())
+            .unwrap_or_default();
+        let disk =
+            |line: CommandLine, disk: &v1::AdminDisk| line.argument(&format!("{}={host}{}", disk.name, disk.path));
+        spec.disks.iter().fold(protect(&spec.name), disk)
+    });
+    let lines = machines.chain(of_disks).take(COMMANDS);
+    lines
+        .map(|line| {
+            line.option("policy", policy)
+                .flag("no-policy", policy.is_empty())
+                .option("vault", vault)
+        })
+        .collect()
+}
+
 pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let policies = v1::ListPoliciesRequest {
         page_size: POLICIES,
         ..v1::ListPoliciesRequest::default()
     };
-    let vaults = v1::ListVaultsRequest {
-        page_size: POLICIES,
-        ..v1::ListVaultsRequest::default()
-    };
-    let (found, policies, vaults) = try_join!(
-        machines(&ask),
-        ask.api.list_policies(policies),
-        ask.api.list_vaults(vaults)
-    )?;
+    let (found, policies, vaults) = try_join!(machines(&ask), ask.api.list_policies(policies), vault_names(&ask))?;
     // Preselect the most used policy that makes backups.
     let has_schedule = |policy: &&v1::Policy| policy.spec.as_ref().is_some_and(|spec| !spec.schedule.is_empty());
     let usual = policies
@@ -245,7 +270,13 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let rows: Vec<Row> = found.iter().take(ROWS).map(|machine| row(machine, &ask)).collect();
     let of = digest(found.iter().map(|machine| machine.uuid.as_str()));
     let number = found.len();
-    let (plan, unclear) = match plan(&ask, &ticked(&ask, found), &policy).await {
+    let chosen = ticked(&ask, found);
+    let vault = match (ask.text("vault"), vaults.as_slice()) {
+        (vault, _) if !vault.is_empty() => vault,
+        (_, [first, ..]) if !vaults.iter().any(|name| name == MAIN) => first.clone(),
+        _ => MAIN.to_owned(),
+    };
+    let (plan, unclear) = match plan(&ask, &chosen, &policy).await {
         Ok(plan) => (plan, String::new()),
         Err(PageError::Refused { field, message, .. }) => (None, worded(&field, message)),
         Err(trouble) => return Err(trouble),
@@ -259,12 +290,17 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         },
         all: (number > ROWS).then(|| (count(number as u64), of)),
         is_all: ask.fields.is("all", "1"),
+        backs_up: match ask.fields.is("asked", "1") {
+            true => ask.fields.is("back_up", "1"),
+            false => first_steps::is_guided(&ask),
+        },
+        commands: commands(&ask, &chosen, (&policy, &vault)),
         rows,
         lines: ask.fields.get("lines").lines().map(str::to_owned).collect(),
         policies,
         policy,
-        vaults: vaults.vaults.into_iter().map(|vault| vault.name).collect(),
-        vault: tresor_proto::some(ask.text("vault")).unwrap_or_else(|| String::from("main")),
+        vaults,
+        vault,
         plan,
         unclear,
         frame: ask.frame.titled("Protect more", Section::Items),
@@ -302,12 +338,20 @@ pub(crate) async fn start(ask: RequestContext) -> Result<Reply, PageError> {
         }
     });
     let changes = changes.collect();
-    let (items, refused) = each(changes, AT_ONCE, |request| ask.api.protect_item(request)).await?;
+    let (items, mut refused) = each(changes, AT_ONCE, |request| ask.api.protect_item(request)).await?;
     let done = match items.len() {
         0 => String::from("Nothing was protected."),
         some => format!("{} protected.", many(some as u64, "other item")),
     };
+    let mut jobs = Vec::new();
+    if ask.fields.is("back_up", "1") {
+        let backups = items.iter().map(|item| backup_of(item.clone(), &key));
+        let (begun, more) = each(backups.collect(), AT_ONCE, |request| ask.api.start_backup(request)).await?;
+        jobs = begun;
+        refused.extend(more);
+    }
     let next = match items.as_slice() {
+        _ if !jobs.is_empty() => first_steps::keep_guide(&ask, jobs_url(&jobs)),
         [v1::Item { spec: Some(spec), .. }] => item_url(spec),
         _ => String::from("/items?state=never"),
     };

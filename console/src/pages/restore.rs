@@ -16,6 +16,7 @@ use super::items::{host_of, item_url};
 use crate::ask::{RequestContext, key_for};
 use crate::frame::{Frame, Section};
 use crate::labels::{many, url};
+use crate::pickers::{Select, network_selects};
 use crate::reply::{PageError, Reply, page};
 
 pub(super) mod plan_view;
@@ -182,6 +183,8 @@ struct Page {
 #[template(path = "restore_part.html")]
 struct Part {
     plan: RestorePlanView,
+    /// They replace the text field for networks, once the worker has read the VM's definition.
+    networks: Vec<Select>,
 }
 
 pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
@@ -256,7 +259,10 @@ pub(crate) async fn plan(ask: RequestContext) -> Result<Reply, PageError> {
                 button: String::from("Restore"),
                 ..RestorePlanView::default()
             };
-            return page(&Part { plan: refused });
+            return page(&Part {
+                plan: refused,
+                networks: Vec::new(),
+            });
         }
     };
     let plan = looked(&ask, &asked.requests).await?;
@@ -266,7 +272,23 @@ pub(crate) async fn plan(ask: RequestContext) -> Result<Reply, PageError> {
         item: &item,
         requests: &asked.requests,
     };
+    let request = v1::GetSiteResourcesRequest {
+        worker: asked.host.clone(),
+        ..Default::default()
+    };
+    let offered = match plan.networks.is_empty() {
+        true => None,
+        false => {
+            ask.optional("GetSiteResources", ask.api.get_site_resources(request))
+                .await
+                .offered
+        }
+    };
+    let offered = offered.filter(|offered| !offered.networks.is_empty());
     page(&Part {
+        networks: offered
+            .map(|offered| network_selects(&plan.networks, &offered, &ask.fields))
+            .unwrap_or_default(),
         plan: sketch(of, Some(&plan), &ask.frame.clock),
     })
 }

@@ -23,10 +23,13 @@ use super::restore::{Host, hosts, whole_point};
 use crate::ask::{RequestContext, key_for};
 use crate::frame::{Frame, Section};
 use crate::labels::{Appearance, count, item_state, many};
+use crate::pickers::{Select, network_selects};
 use crate::reply::{PageError, Reply, page};
 
 /// Rows that the page shows. A longer list is restored as a whole.
 const ROWS: usize = 100;
+/// Networks that get a picker. The text field maps any others.
+const NETWORKS: usize = 12;
 /// Obstacles and warnings that the plan lists.
 const LISTED: usize = 20;
 /// Restores that are queued sequentially, so that those with the highest priority start first.
@@ -88,6 +91,8 @@ struct Page {
     missing: Vec<String>,
     has_machines: bool,
     hosts: Vec<Host>,
+    /// Empty if the hosts have not reported their networks.
+    networks: Vec<Select>,
     plan: Plan,
 }
 
@@ -383,7 +388,22 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         "" => format!("Restore {number}"),
         host => format!("Restore {number} of {host}"),
     };
+    let resources = ask
+        .optional("GetSiteResources", ask.api.get_site_resources(Default::default()))
+        .await;
+    let used = resources
+        .used
+        .unwrap_or_default()
+        .networks
+        .into_iter()
+        .map(|network| network.name);
+    let used = Vec::from_iter(std::collections::BTreeSet::from_iter(used));
     page(&Page {
+        networks: network_selects(
+            &used[..used.len().min(NETWORKS)],
+            &resources.offered.unwrap_or_default(),
+            &ask.fields,
+        ),
         from,
         back: url_of(&request),
         fields,

@@ -28,6 +28,21 @@ pub(crate) fn show(frame: Frame, to: &str, why: &str, has_provider: bool) -> Str
     page.render().unwrap_or_else(|error| error.to_string())
 }
 
+#[derive(Template)]
+#[template(path = "sign_in_link.html")]
+struct LinkPage<'a> {
+    frame: Frame,
+    link: &'a str,
+}
+
+/// Renders the page to which a sign-in link leads.
+pub(crate) fn show_link(frame: Frame, link: &str) -> String {
+    let frame = frame.titled("Sign in", Section::default());
+    LinkPage { frame, link }
+        .render()
+        .unwrap_or_else(|error| error.to_string())
+}
+
 /// Prevents open redirects: returns `/` for any URL outside this console. `//host` is external, and browsers treat `/\` the same way.
 pub(crate) fn inside(to: &str) -> &str {
     let is_inside = to.starts_with('/') && !to[1..].starts_with(['/', '\\']) && !to.contains(char::is_control);

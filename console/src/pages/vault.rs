@@ -78,16 +78,24 @@ struct Page {
     costs: Vec<super::vault_costs::StoreCosts>,
     /// How prices limit repacking; may be empty.
     repacking: String,
-    /// A note on the cost of adding a replica.
-    copy: String,
-    copy_command: String,
-    kit: String,
     /// Stores with object versioning; may be empty.
     versioned: String,
     levels: Vec<(&'static str, &'static str)>,
     verify_why: Option<String>,
     sweep_why: Option<String>,
     store_why: Option<String>,
+    /// Whether the vault has a recovery kit, as far as the cluster knows.
+    has_kit: bool,
+    key_copy_confirmed: bool,
+    /// What a takeover has missed; may be empty.
+    unaccounted: String,
+}
+
+impl Page {
+    /// The address of another page about this vault.
+    fn address(&self, path: &str) -> String {
+        url(path, &[("name", &self.name)])
+    }
 }
 
 const LEVELS: [(&str, &str); 4] = [
@@ -121,19 +129,6 @@ fn store(clock: &Clock, store: v1::Store, has_others: bool) -> Store {
             job => url("/job", &[("id", &job.to_string())]),
         },
         region: store.region,
-    }
-}
-
-/// Explains the purpose and cost of a replica.
-fn copy(vault: &v1::Vault) -> String {
-    let found = vault.sweep.as_ref().map_or(0, |sweep| sweep.stored);
-    match (found, vault.bytes_stored) {
-        (0, 0) => String::from("Each replica is a complete copy."),
-        (0, bytes) | (bytes, _) => format!(
-            "Each replica is a complete copy. The initial replication reads {} from {}, and some providers bill that.",
-            human::size(bytes),
-            human::url(&vault.url)
-        ),
     }
 }
 
@@ -201,9 +196,13 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
             name: vault.name.clone(),
         })
         .await;
-    let usage = Usage::of(&vault, &growth.unwrap_or_default().days);
+    let usage = Usage::of(&vault, &growth.unwrap_or_default());
     let clock = &ask.frame.clock;
-    let (copy, sign) = (copy(&vault), super::vaults::sign_of_vault(&vault));
+    let (has_kit, sign) = (
+        super::recovery_kit::has_kit(&vault),
+        super::vaults::sign_of_vault(&vault),
+    );
+    let redundancy = super::vault_settings::redundancy(&vault);
     let has_several = vault.stores.len() > 1;
     let has_others = vault.stores.iter().any(|store| store.away_since.is_empty());
     let turning = vault
@@ -215,6 +214,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let mut facts = vec![
         ("Store", human::url(&vault.url)),
         ("Region", vault.region),
+        ("Redundancy", redundancy.to_owned()),
         ("Points", count(vault.points)),
         ("Total written", human::size(vault.bytes_stored)),
     ];
@@ -270,13 +270,6 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
             .map(|left| human::backlog(&left.task, left.bytes, left.seconds_left))
             .collect(),
         facts,
-        copy,
-        copy_command: format!("tresor vault store add {} URL", shell::word(&vault.name)),
-        kit: match ask.frame.home.is_some() || is_managed {
-            true => format!("tresor vault recovery-kit {}", shell::word(&vault.name)),
-            false if vault.key_copy_confirmed => String::new(),
-            false => String::from("tresor cluster confirm-key"),
-        },
         versioned: vault
             .versioned
             .iter()
@@ -286,6 +279,9 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         levels: LEVELS.to_vec(),
         verify_why: ask.frame.who.may("StartVerify"),
         sweep_why: ask.frame.who.may("SweepVault"),
+        has_kit,
+        key_copy_confirmed: vault.key_copy_confirmed,
+        unaccounted: vault.unaccounted,
         store_why: ask.frame.who.may("AddStore"),
         frame: ask.frame.titled(vault.name.as_str(), Section::Vaults),
         name: vault.name,
@@ -301,20 +297,6 @@ pub(crate) async fn verify(ask: RequestContext) -> Result<Reply, PageError> {
     };
     let job = ask.api.start_verify(request).await?;
     Ok(Reply::Go(url("/job", &[("id", &job.id.to_string())])))
-}
-
-/// Adds a replica to the vault.
-pub(crate) async fn add_store(ask: RequestContext) -> Result<Reply, PageError> {
-    let text = |name: &str| ask.fields.get(name).trim().to_owned();
-    let request = v1::AddStoreRequest {
-        idempotency_key: ask.key()?,
-        vault: text("name"),
-        url: text("url"),
-        region: text("region"),
-        ..v1::AddStoreRequest::default()
-    };
-    ask.api.add_store(request).await?;
-    Ok(Reply::Go(url("/vault", &[("name", ask.fields.get("name"))])))
 }
 
 /// Controls garbage collection: dry run, run now, pause or resume.
@@ -428,9 +410,9 @@ mod tests {
                     ..Default::default()
                 })],
                 repacking: name.to_owned(),
-                copy: name.to_owned(),
-                copy_command: name.to_owned(),
-                kit: name.to_owned(),
+                has_kit: false,
+                key_copy_confirmed: false,
+                unaccounted: name.to_owned(),
                 versioned: name.to_owned(),
                 levels: LEVELS.to_vec(),
                 verify_why: None,
@@ -453,24 +435,6 @@ mod tests {
         assert_eq!(to, "/vault?name=main");
         let asked: Vec<v1::SweepVaultRequest> = cluster.asked("SweepVault");
         assert_eq!((asked.len(), asked[0].action.as_str()), (1, "now"));
-    }
-
-    #[tokio::test]
-    async fn a_vault_gets_another_store_and_says_what_that_takes() {
-        let vault = v1::Vault {
-            name: String::from("main"),
-            url: String::from("s3://eu-1/main"),
-            bytes_stored: 4 << 30,
-            ..v1::Vault::default()
-        };
-        assert!(copy(&vault).contains("reads 4.0 GiB from s3://eu-1/main"));
-        let cluster = Cluster::new();
-        let form = "key=00000000000000000000000000000007&name=main&url=+s3%3A%2F%2Fus-2%2Fmain&region=us-2";
-        let reply = add_store(cluster.ask(form)).await.unwrap();
-        assert!(matches!(reply, Reply::Go(to) if to == "/vault?name=main"));
-        let asked: Vec<v1::AddStoreRequest> = cluster.asked("AddStore");
-        let asked = (asked[0].vault.as_str(), asked[0].url.as_str(), asked[0].region.as_str());
-        assert_eq!(asked, ("main", "s3://us-2/main", "us-2"));
     }
 
     #[tokio::test]

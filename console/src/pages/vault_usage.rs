@@ -8,6 +8,7 @@ use crate::labels::many;
 
 /// The forecast uses this many whole days.
 const RECENT_DAYS: usize = 7;
+const FORECAST_DAYS: u64 = 30;
 
 #[derive(Default)]
 pub(super) struct Usage {
@@ -15,6 +16,8 @@ pub(super) struct Usage {
     pub(super) quota: Option<Chart>,
     /// None without remembered backups.
     pub(super) growth: Option<Chart>,
+    /// The facts about deduplication and compression. None without remembered backups, and with an older cluster.
+    pub(super) savings: Option<Vec<(&'static str, String)>>,
 }
 
 pub(super) struct Chart {
@@ -23,11 +26,19 @@ pub(super) struct Chart {
 }
 
 impl Usage {
-    pub(super) fn of(vault: &v1::Vault, days: &[v1::GrowthDay]) -> Self {
+    pub(super) fn of(vault: &v1::Vault, growth: &v1::VaultGrowth) -> Self {
+        let days = &growth.days;
         let usual = usual_day(days);
         let total = days.iter().map(|day| day.bytes).fold(0, u64::saturating_add);
-        let rate = usual.map(|bytes| format!(" A usual day adds {}.", human::size(bytes)));
+        let rate = usual.map(|bytes| {
+            let month = human::size(bytes.saturating_mul(FORECAST_DAYS));
+            format!(
+                " A usual day adds {}. The next {FORECAST_DAYS} days would add {month}, before garbage collection.",
+                human::size(bytes)
+            )
+        });
         Self {
+            savings: savings(growth, total),
             quota: (vault.quota > 0).then(|| Chart {
                 svg: draw::quota(vault.quota_used, vault.quota),
                 text: quota_text(vault, usual),
@@ -43,6 +54,25 @@ impl Usage {
             }),
         }
     }
+}
+
+/// The ratios are those of the capacity report.
+fn savings(growth: &v1::VaultGrowth, stored: u64) -> Option<Vec<(&'static str, String)>> {
+    let (read, new) = (growth.bytes_read, growth.bytes_new);
+    let ratio = |of: u64, by: u64| format!("{:.2} ×", of as f64 / by as f64);
+    let size = human::size;
+    (read > 0 && new > 0 && stored > 0).then(|| {
+        vec![
+            (
+                "Deduplication",
+                format!("{}: {} were new of {} read", ratio(read, new), size(new), size(read)),
+            ),
+            (
+                "Compression",
+                format!("{}: they took {} in the store", ratio(new, stored), size(stored)),
+            ),
+        ]
+    })
 }
 
 /// The median of the recent days. The first day may have the first backups, and today has not ended.
@@ -87,7 +117,15 @@ mod tests {
         let Usage {
             quota: Some(quota),
             growth: Some(growth),
-        } = Usage::of(&vault, &days)
+            savings: Some(savings),
+        } = Usage::of(
+            &vault,
+            &v1::VaultGrowth {
+                days: days.to_vec(),
+                bytes_read: 464 << 30,
+                bytes_new: 116 << 30,
+            },
+        )
         else {
             panic!("it has both charts");
         };
@@ -95,8 +133,9 @@ mod tests {
         assert!(quota.svg.contains("f-warn\" width=\"85%"), "{}", quota.svg);
         assert_eq!(
             growth.text,
-            "Backups added 58.0 GiB in 5 days. A usual day adds 3.0 GiB."
+            "Backups added 58.0 GiB in 5 days. A usual day adds 3.0 GiB. The next 30 days would add 90.0 GiB, before garbage collection."
         );
+        assert!(savings[0].1.starts_with("4.00 ×") && savings[1].1.starts_with("2.00 ×"));
         assert_eq!(growth.svg.matches("<rect").count(), 5);
     }
 }

@@ -20,7 +20,7 @@ pub enum ClusterVerb {
     /// API tokens: people and programs need one to use the cluster
     #[command(subcommand, arg_required_else_help = true)]
     ApiToken(ApiTokenVerb),
-    /// Single sign-on: the OpenID provider, and the roles of its groups
+    /// Sign-in links, and single sign-on with an OpenID provider
     #[command(subcommand, arg_required_else_help = true)]
     SignIn(super::SignInVerb),
     ConfirmClock(YesArgs),

@@ -25,6 +25,11 @@ pub struct ConsoleArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, requires = "certificate")]
     pub key: Option<PathBuf>,
 
+    /// For a team: use a self-signed certificate, which the console creates in its home. Browsers warn of it, so compare
+    /// its fingerprint
+    #[arg(long, conflicts_with_all = ["certificate", "behind_proxy"])]
+    pub self_signed: bool,
+
     /// For a team: trust the cluster at --cluster HOST:PORT,… by this fingerprint of its certificate authority (CA).
     /// Then the console needs no login
     #[arg(long, value_name = "SHA256")]
@@ -38,6 +43,6 @@ pub struct ConsoleArgs {
 impl ConsoleArgs {
     /// Whether several users sign in, and not only the local user.
     pub fn is_for_team(&self) -> bool {
-        self.behind_proxy || self.certificate.is_some()
+        self.behind_proxy || self.self_signed || self.certificate.is_some()
     }
 }

@@ -11,7 +11,7 @@ const CONSOLE: &str = "The console";
 
 const EXAMPLES: &str = "\
 Examples:
-  tresor setup coordinator hypervisor --init prod --store-dir /srv/backup
+  tresor setup coordinator hypervisor console --init prod --store-dir /srv/backup
   tresor setup hypervisor --join c1.example:7420 --token-file token
   tresor setup standalone hypervisor";
 
@@ -107,6 +107,11 @@ pub struct SetupArgs {
     /// Listen at this address [default: 0.0.0.0:7424, or 127.0.0.1:7424 behind a proxy]
     #[arg(long, value_name = "ADDRESS:PORT", help_heading = CONSOLE)]
     pub listen: Option<std::net::SocketAddr>,
+
+    /// Use a self-signed certificate, and print its fingerprint [default: unless you choose --certificate or
+    /// --behind-proxy]
+    #[arg(long, conflicts_with_all = ["certificate", "behind_proxy"], help_heading = CONSOLE)]
+    pub self_signed: bool,
 
     /// The certificate that browsers see, PEM, with its chain
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, requires = "key", help_heading = CONSOLE)]

@@ -36,9 +36,15 @@ impl ScopeArgs {
     }
 }
 
-/// What can be done with single sign-on.
+/// What can be done with sign-in links and single sign-on.
 #[derive(Debug, Subcommand)]
 pub enum SignInVerb {
+    /// Prints a link that signs a browser in with your rights. It works once within ten minutes
+    Link {
+        /// The console's address, such as https://backup.example.org:7424
+        #[arg(value_name = "URL")]
+        console: String,
+    },
     /// Sets the OpenID provider; everybody who has signed in must sign in again
     Set {
         /// The provider's issuer URL

@@ -2,6 +2,7 @@
 
 mod files;
 mod members;
+pub(crate) mod self_signed;
 
 use std::future::pending;
 use std::io;
@@ -119,7 +120,7 @@ async fn listen(args: &ConsoleArgs) -> Result<TcpListener, CliError> {
     if !args.is_for_team() && !at.ip().is_loopback() {
         return Err(CliError::usage_hint(
             format!("without a certificate the console cannot serve other hosts at {address}"),
-            "use --certificate and --key, or --behind-proxy; or forward the port with `ssh -L 7424:127.0.0.1:7424`",
+            "use --self-signed, --certificate and --key, or --behind-proxy; or forward the port with `ssh -L 7424:127.0.0.1:7424`",
         ));
     }
     Ok(listener)
@@ -129,7 +130,7 @@ fn door(args: &ConsoleArgs, cluster: &Cluster) -> Result<Door, CliError> {
     match args.is_for_team() {
         false if args.ca_fingerprint.is_some() => Err(CliError::usage_hint(
             "with --ca-fingerprint the console has no token of its own, so it only serves a team",
-            "use --certificate and --key, or --behind-proxy; or log in with `tresor login`",
+            "use --self-signed, --certificate and --key, or --behind-proxy; or log in with `tresor login`",
         )),
         false => Ok(Door::local(cluster.token())),
         // Without tokens, every visitor would act as the same local user.
@@ -167,6 +168,7 @@ pub(crate) async fn run(app: &App, args: ConsoleArgs) -> Result<Answer, CliError
         (Some(chain), Some(key)) => {
             Some(Certificate::open(chain, key).map_err(CliError::file("use", "the certificate"))?)
         }
+        _ if args.self_signed => Some(self_signed::open(app, args.listen.as_deref())?),
         _ => None,
     };
     let listener = listen(&args).await?;

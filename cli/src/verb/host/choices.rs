@@ -62,6 +62,7 @@ pub(super) struct Choices {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum ConsoleTls {
+    SelfSigned,
     BehindProxy,
     Files { certificate: PathBuf, key: PathBuf },
 }
@@ -112,6 +113,8 @@ impl Choices {
             self.console_tls = Some(ConsoleTls::Files { certificate, key });
         } else if args.behind_proxy {
             self.console_tls = Some(ConsoleTls::BehindProxy);
+        } else if args.self_signed || self.has(HostRole::Console) && self.console_tls.is_none() {
+            self.console_tls = Some(ConsoleTls::SelfSigned);
         }
         self.check_roles()?;
         self.check_values()?;
@@ -132,10 +135,8 @@ impl Choices {
             "--nfs needs the role worker, hypervisor or standalone"
         } else if !self.has(HostRole::Hypervisor) && (self.libvirt_hook || self.scratch_dir.is_some()) {
             "--libvirt-hook and --scratch-dir need the role hypervisor"
-        } else if self.has(HostRole::Console) && self.console_tls.is_none() {
-            "a console needs --certificate and --key, or --behind-proxy"
         } else if !self.has(HostRole::Console) && has_console_options {
-            "--listen, --certificate and --behind-proxy need the role console"
+            "--listen, --self-signed, --certificate and --behind-proxy need the role console"
         } else {
             return Ok(());
         };

@@ -58,7 +58,8 @@ pub(super) fn for_console(choices: &Choices, fingerprint: &str) -> String {
         Some(ConsoleTls::Files { certificate, key }) => {
             format!("--certificate {} --key {}", certificate.display(), key.display())
         }
-        Some(ConsoleTls::BehindProxy) | None => String::from("--behind-proxy"),
+        Some(ConsoleTls::BehindProxy) => String::from("--behind-proxy"),
+        Some(ConsoleTls::SelfSigned) | None => String::from("--self-signed"),
     };
     let (coordinators, address) = (
         choices.coordinators.as_deref().unwrap_or_default(),

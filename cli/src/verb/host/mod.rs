@@ -8,6 +8,7 @@
 
 mod apply;
 mod choices;
+mod console_access;
 pub(super) mod coordinator_checks;
 mod default_target;
 pub(super) mod doctor;

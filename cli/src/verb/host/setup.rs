@@ -20,6 +20,7 @@ use zeroize::Zeroizing;
 
 use super::apply::{self, Installer};
 use super::choices::{Choices, ConsoleTls, check_word};
+use super::console_access::ConsoleAccess;
 use super::doctor::{self, Report};
 use super::plan::{self, Bootstrap};
 use super::step::Step;
@@ -39,6 +40,8 @@ struct SetupOutput {
     ca_fingerprint: Option<String>,
     /// A dry run has none.
     doctor: Option<Report>,
+    /// Only if this run names the role.
+    console: Option<ConsoleAccess>,
 }
 
 pub(crate) async fn run(app: &App, args: SetupArgs) -> Result<Answer, CliError> {
@@ -75,6 +78,7 @@ pub(crate) async fn run(app: &App, args: SetupArgs) -> Result<Answer, CliError> 
         changed: !args.dry_run && !steps.is_empty(),
         ca_fingerprint: None,
         doctor: None,
+        console: None,
     };
     if args.dry_run {
         return Ok(app.screen.answer(&output, || plan_text(&output)));
@@ -95,7 +99,7 @@ pub(crate) async fn run(app: &App, args: SetupArgs) -> Result<Answer, CliError> 
         system: &system,
         choices: &choices,
         name,
-        address,
+        address: address.clone(),
         token,
     };
     for step in &steps {
@@ -104,7 +108,13 @@ pub(crate) async fn run(app: &App, args: SetupArgs) -> Result<Answer, CliError> 
 
     let report = settled_report(&system, &units, output.changed).await?;
     output.ca_fingerprint = plan::fingerprint(&choices, &system);
-    let (text, passed) = (format!("\n{}{}", report.text(), advice(&output, &steps)), report.passed);
+    output.console = args
+        .roles
+        .contains(&HostRole::Console)
+        .then(|| ConsoleAccess::of(app, &choices, &address));
+    let access = output.console.as_ref().map(|console| format!("\n\n{}", console.text()));
+    let advice = advice(&output, &steps) + &access.unwrap_or_default();
+    let (text, passed) = (format!("\n{}{advice}", report.text()), report.passed);
     output.doctor = Some(report);
     Ok(app.screen.answer(&output, || text).with_code_if(!passed, Code::Failed))
 }
@@ -225,9 +235,13 @@ fn advice(output: &SetupOutput, steps: &[Step]) -> String {
         format!(
             "\n\nThe cluster's CA fingerprint is {}.\n\
              Copy {HOME}/coordinator/cluster.key to a safe place, and then run `tresor cluster confirm-key`.\n\
-             Without that key, you cannot recover a lost cluster.\n\
-             Next: `tresor vault create main --store URL`",
-            output.ca_fingerprint.as_deref().unwrap_or_default()
+             Without that key, you cannot recover a lost cluster.{}",
+            output.ca_fingerprint.as_deref().unwrap_or_default(),
+            match output.console {
+                Some(_) => "",
+                None =>
+                    "\nNext: `tresor vault create main --store URL`, or `tresor setup console` to go on in a browser",
+            }
         )
     } else if joins && output.roles.contains(&HostRole::Coordinator) {
         String::from("\n\nThis host has joined. Root can manage the cluster from here; try `tresor cluster status`.")

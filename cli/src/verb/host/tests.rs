@@ -207,7 +207,7 @@ fn choices_that_cannot_work_are_refused_before_any_step() {
             "coordinator --init prod --store-dir /srv/backup",
             "need the role worker",
         ),
-        ("console --join c1:7420", "needs --certificate"),
+        ("worker --join c1:7420 --self-signed", "need the role console"),
         (
             "console --join c1:7420 --behind-proxy",
             "does not know the cluster's CA",

@@ -28,7 +28,7 @@ fn found(items: &[v1::Item]) -> v1::ListItemsResponse {
 fn went(reply: Reply) -> String {
     match reply {
         Reply::Go(to) => to,
-        Reply::Page(html) => panic!("{html}"),
+        Reply::Page(html) | Reply::Secret(html) => panic!("{html}"),
         Reply::File { .. } => panic!("it is no file"),
     }
 }

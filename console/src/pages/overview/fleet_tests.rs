@@ -25,6 +25,7 @@ fn status() -> v1::StatusReport {
         items,
         which: Some(v1::ListItemsRequest::default()),
         hint: String::from("tresor status"),
+        ..Default::default()
     };
     let offline = "kvm-14 has not answered since 2026-12-21T01:31:00Z";
     let stranded =

@@ -62,6 +62,7 @@ fn silent(name: &str) -> v1::Cause {
             ..v1::ListItemsRequest::default()
         }),
         hint: name.to_owned(),
+        ..v1::Cause::default()
     }
 }
 
@@ -134,7 +135,12 @@ fn who_may_not_restore_reads_why() {
 #[test]
 fn whoever_has_nothing_yet_reads_what_to_do() {
     let page = drawn(async { show(Cluster::new().ask("")).await });
-    for part in ["Nothing is protected yet", "tresor vault create", "/protect"] {
+    for part in [
+        "Nothing is protected yet",
+        "0 of 7 done",
+        "/vaults/new?guided=1",
+        "/protect",
+    ] {
         assert!(page.contains(part), "{part} is missing");
     }
     assert!(!page.contains("Needs attention"));
@@ -144,4 +150,29 @@ fn whoever_has_nothing_yet_reads_what_to_do() {
 fn names_stay_text() {
     assert_harmless(|name| drawn(draw_it(name)));
     assert_eq!(need(&silent("web"), &frame()).icon, "failing");
+}
+
+#[test]
+fn safe_items_hide_neither_unprotected_vms_nor_a_missing_channel() {
+    let status = v1::StatusReport {
+        counts: Some(counts(3, 0, 0)),
+        new_machines: 2,
+        ..v1::StatusReport::default()
+    };
+    let page = drawn(async { show(Cluster::new().answers("GetStatus", &status).ask("")).await });
+    assert!(page.contains("2 VMs without protection") && page.contains("No notification channel"));
+    assert!(!page.contains("No problems"));
+}
+
+#[test]
+fn a_cure_is_a_button() {
+    let cause = |cure: &str, subject: &str| v1::Cause {
+        cure: cure.to_owned(),
+        cure_subject: subject.to_owned(),
+        ..silent("kvm-14")
+    };
+    let button = |cause| Vec::from_iter(cures(&cause, &frame().who).iter().map(ToString::to_string)).concat();
+    assert!(button(cause("verify data", "main")).contains("action=\"/vault/verify\""));
+    assert!(button(cause("back up", "")).contains("name=\"state\" value=\"not safe\""));
+    assert_eq!(button(cause("a cure of a later version", "main")), "");
 }

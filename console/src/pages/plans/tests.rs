@@ -60,9 +60,9 @@ fn leads_to_the_plan(reply: Result<Reply, PageError>) -> bool {
 
 #[test]
 fn the_list_links_each_plan_or_says_how_to_make_one() {
-    assert!(listed(Vec::new()).contains("tresor recovery apply"));
+    assert!(listed(Vec::new()).contains("href=\"/plan/new\""));
     let html = listed(vec![halted("shop", true)]);
-    for text in [r#"<a href="/plan?name=0e0e">shop</a>"#, "no points", "failover halted"] {
+    for text in [r#"<a href="/plan?name=0e0e">shop</a>"#, "no points", "Failover: halted"] {
         assert!(html.contains(text), "{text}: {html}");
     }
 }

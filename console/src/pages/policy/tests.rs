@@ -1,7 +1,7 @@
 use tresor_vocabulary::failure::Kind;
 
 use super::*;
-use crate::testing::{Cluster, assert_harmless, frame};
+use crate::testing::{Cluster, assert_harmless, frame, html, query_of};
 
 fn gold() -> v1::Policy {
     v1::Policy {
@@ -37,19 +37,12 @@ fn preview() -> v1::PreviewPolicyResponse {
     }
 }
 
-fn html(reply: Result<Reply, PageError>) -> String {
-    match reply.unwrap() {
-        Reply::Page(html) => html,
-        _ => panic!("it is a page"),
-    }
-}
-
 #[test]
 fn what_people_typed_stays_text() {
     assert_harmless(|name| {
         let text = || name.to_owned();
         let page = Page {
-            copies: Default::default(),
+            form: PolicyForm::new(&v1::PolicySpec::default(), &[text()], true),
             frame: frame(),
             name: text(),
             version: 1,
@@ -70,7 +63,7 @@ fn what_people_typed_stays_text() {
                 words: vec![text()],
                 runs: vec![text()],
                 zone: text(),
-                held: text(),
+                timeline: String::new(),
                 points: Some(Points {
                     now: text(),
                     stay: text(),
@@ -183,4 +176,45 @@ fn a_policy_can_be_made_with_a_command() {
         command(&spec, &changed),
         "tresor policy edit 'very good' --rename good --retention '' --priority -5 --no-windows"
     );
+}
+
+#[tokio::test]
+async fn an_untouched_form_saves_every_setting_as_it_was() {
+    let texts = |texts: &[&str]| Vec::from_iter(texts.iter().map(|text| (*text).to_owned()));
+    let spec = v1::PolicySpec {
+        name: String::from("gold"),
+        schedule: String::from("cron 0 2 * * 1-5"),
+        zone: String::from("Etc/GMT+3"),
+        windows: texts(&["mon-fri 20:00-06:00", "sat,sun 00:00-24:00"]),
+        jitter: String::from("7m"),
+        retention: String::from("last 3, weekly 5"),
+        priority: -2,
+        late_after: String::from("3d"),
+        together: String::from("suspend"),
+        drills: Some(v1::DrillSchedule {
+            every: String::from("3d"),
+            windows: texts(&["sat-sun 01:00-05:00"]),
+            checks: Some(v1::DrillChecks {
+                checks: texts(&["hook:orders", "port:10.0.0.5:5432", "port:443", "agent"]),
+                timeout: String::from("20m"),
+            }),
+        }),
+        copies: Some(v1::BackupCopies {
+            vault: String::from("archive"),
+            retention: String::from("yearly 7"),
+        }),
+    };
+    let policy = v1::Policy {
+        spec: Some(spec.clone()),
+        ..gold()
+    };
+    let cluster = Cluster::new().answers("GetPolicy", &policy);
+    let form = query_of(&html(show(cluster.ask("name=gold")).await));
+    change(cluster.ask(&form)).await.unwrap();
+    change(cluster.ask(&form.replace("drill_every=3d", "drill_every=")))
+        .await
+        .unwrap();
+    let asked: Vec<v1::UpdatePolicyRequest> = cluster.asked("UpdatePolicy");
+    assert_eq!(asked[0].spec, Some(spec));
+    assert_eq!(asked[1].spec.clone().unwrap().drills.unwrap().every, "off");
 }

@@ -61,7 +61,7 @@ async fn the_page_says_what_would_happen() {
         "2 unprotected VMs found",
         "on kvm-7, running, 2 disks, 40.0 GiB",
         "2 items, about 40.0 GiB",
-        "The first backups begin on Monday 21 December 2026, 06:30.",
+        "The scheduled backups begin on Monday 21 December 2026, 06:30.",
     ] {
         assert!(page.contains(part), "{part} is missing in {page}");
     }

@@ -47,6 +47,7 @@ pub(super) fn joined(plans: Vec<v1::RestorePlan>) -> v1::RestorePlan {
     plans.into_iter().fold(v1::RestorePlan::default(), |mut all, plan| {
         all.disks.extend(plan.disks);
         all.devices.extend(plan.devices);
+        all.networks.extend(plan.networks);
         all.rolls_back |= plan.rolls_back;
         all.seconds += plan.seconds;
         all.warnings.extend(plan.warnings);

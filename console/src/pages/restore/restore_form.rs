@@ -114,7 +114,7 @@ impl RestoreForm {
             same_identity: fields.is("same", "1"),
             decrypt: fields.is("decrypt", "1"),
             start: text("start"),
-            networks: networks(fields.get("networks"))?,
+            networks: networks(&fields.list("networks").join(","))?,
         })
     }
 
