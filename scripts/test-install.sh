@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Follows docs/getting-started/install.md as typed, on hosts with systemd and the default libvirt. Needs root.
 #
-#   scripts/test-install.sh BINARY server|cluster|upgrade|packages|lost_host|late_mount
+#   scripts/test-install.sh BINARY server|browser|cluster|upgrade|packages|lost_host|late_mount
 set -euo pipefail
 
 scripts=$(cd "$(dirname "$0")" && pwd)
@@ -216,6 +216,32 @@ packages() {
     for host in kvm-1 kvm-2; do ends $host 1 'find /etc /usr -name "*tresor*" | grep .'; done
 }
 
+# One command starts the console. Its fingerprint is that of the served certificate, and its link works once.
+browser() {
+    local link fingerprint
+    server=backup-1
+    deploy/debian/build.sh "$binary" "$WORK/share"
+    boot backup-1
+    follow 'With a browser' 2
+    link=$(grep -o -m 1 'https://[[:graph:]]*link=[0-9a-f-]*' "$WORK/said")
+    fingerprint=$(grep -A 1 'SHA-256 fingerprint is' "$WORK/said" | grep -o '[0-9a-f]\{64\}')
+    cat >"$WORK/share/sign-in.py" <<'PYTHON'
+import hashlib, http.client, ssl, sys, urllib.parse
+link = urllib.parse.urlsplit(sys.argv[1])
+console = http.client.HTTPSConnection(link.netloc, context=ssl._create_unverified_context())
+console.connect()
+assert hashlib.sha256(console.sock.getpeercert(binary_form=True)).hexdigest() == sys.argv[2]
+console.request("POST", link.path, link.query, {"Sec-Fetch-Site": "same-origin"})
+print(console.getresponse().status)
+PYTHON
+    ends backup-1 0 "python3 /srv/sign-in.py '$link' $fingerprint" '^303$'
+    on backup-1 'systemctl restart tresor-console'
+    await 'the console listens again' on backup-1 "python3 /srv/sign-in.py '$link' $fingerprint"
+    ends backup-1 0 "python3 /srv/sign-in.py '$link' $fingerprint" '^401$'
+    ends backup-1 0 "python3 /srv/sign-in.py \$(tresor cluster sign-in link https://backup-1:7424) $fingerprint" '^303$'
+    ends backup-1 1 "journalctl --no-pager | grep ${link##*-}"
+}
+
 # The first host dies, with the only admin token and the only address that the console was given.
 lost_host() {
     local host
@@ -311,7 +337,7 @@ late_mount() {
 
 case ${2:-} in
     server) backup_server ;;
-    cluster | upgrade | packages | lost_host | late_mount) "$2" ;;
+    browser | cluster | upgrade | packages | lost_host | late_mount) "$2" ;;
     *) sed -n '2,4p' "$0" | sed 's/^# \{0,1\}//' >&2; exit 2 ;;
 esac
 say passed

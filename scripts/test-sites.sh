@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs one story of site recovery with two real clusters and libvirt daemons. It uses only its own namespaces.
-# Usage, as root: test-sites.sh PROGRAM devices|pace|buckets|sources|random. KEEP=folder keeps the files. SEED and VMS choose the random VMs.
+# Usage, as root: test-sites.sh PROGRAM devices|pace|buckets|console|sources|random. KEEP=folder keeps the files. SEED and VMS choose the random VMs.
 set -euo pipefail
 [ "${3:-}" = isolated ] || exec unshare --net --pid --fork --kill-child --mount-proc "$0" "$(realpath "$1")" "$2" isolated
 
@@ -156,9 +156,51 @@ pace() {
     jq -se 'max <= 45000' rpo
 }
 
-buckets() {
-    local servers=${XDG_CACHE_HOME:-$HOME/.cache}/tresor/servers/conda/bin key=transit:backups port
+servers=${XDG_CACHE_HOME:-$HOME/.cache}/tresor/servers/conda/bin
+
+# start_minio SITE: serves the bucket site-SITE, with object locks, on port 9001 or 9002.
+start_minio() {
+    local address
+    address=127.0.0.1:900$(number "$1")
     export MINIO_ROOT_USER=owner MINIO_ROOT_PASSWORD=not-a-secret MINIO_UPDATE=off MINIO_BROWSER=off MC_CONFIG_DIR=$WORK/mc
+    "$servers/minio" server --address "$address" "minio-$1" >"minio-$1.log" 2>&1 &
+    export "MC_HOST_$1=http://owner:not-a-secret@$address"
+    await "MinIO answers" "$servers/mc" mb -p --with-lock "$1/site-$1"
+}
+
+# Two new clusters with their consoles. USER_PROGRAM does everything else, and gets both sign-in links in TRESOR_TEST_LINKS.
+browse() {
+    local site address links=()
+    start_guest db
+    start_guest web
+    define a mail
+    inside b sh -ec "mkdir $images/fast; virsh -q 'pool-define-as fast dir --target $images/fast; pool-start fast'
+        mkdir -p /etc/tresor/hooks; printf '#!/bin/sh\ntrue\n' >/etc/tresor/hooks/dns-update; chmod 755 /etc/tresor/hooks/dns-update"
+    python3 -c 'from http.server import BaseHTTPRequestHandler, HTTPServer
+class Receiver(BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_response(204)
+        self.end_headers()
+HTTPServer(("127.0.0.1", 9099), Receiver).serve_forever()' 2>webhook.log &
+    for site in a b; do
+        start_minio $site
+        start_cluster $site 1
+        address=127.0.$(number $site).1
+        daemon $site console --cluster "$address:7700" console --ca-fingerprint "$(jq -r .ca_fingerprint $site.json)" --self-signed --listen "$address:7424" &
+        await "the console of site $site listens" grep '^https' $site-console.log
+        links+=("$(tresor --quiet --cluster site-$site cluster sign-in link "https://$address:7424")")
+    done
+    for guest in db web; do await "$guest has booted" console a $guest wrote; done
+    # shellcheck disable=SC2086 # The arguments are words.
+    TRESOR_TEST_LINKS=${links[*]} "$USER_PROGRAM" ${USER_ARGUMENTS:-}
+    holds b '.drill.state == "done"' recovery show shop
+    echo "No log has a secret."
+    if grep -l 'not-a-secret\|tresor_pairing_\|link=' ./?-*.log; then false; fi
+}
+
+buckets() {
+    local key=transit:backups port
     export VAULT_ADDR=http://127.0.0.1:8200 TRESOR_KEY_MANAGERS=$WORK/managers PATH=$WORK/bin:$PATH
     install -D "$servers/vault" bin/vault
     install -D "$here/../../deploy/key-managers/transit" managers/transit
@@ -168,9 +210,7 @@ buckets() {
     VAULT_TOKEN=root vault write -f transit/keys/backups >/dev/null
     for site in b a; do
         port=900$(number $site)
-        "$servers/minio" server --address "127.0.0.1:$port" "minio-$site" >"minio-$site.log" 2>&1 &
-        export "MC_HOST_$site=http://owner:not-a-secret@127.0.0.1:$port"
-        await "MinIO answers" "$servers/mc" mb -p --with-lock "$site/site-$site"
+        start_minio $site
         printf '%s\n' "[stores.'s3://site-$site']" "endpoint = 'http://127.0.0.1:$port'" 'allow_http = true' "region = 'us-east-1'" \
             "access_key_id = 'owner'" "secret_access_key_file = 'secret'" >>config.toml
     done
@@ -405,6 +445,7 @@ case $2 in
 devices) devices ;;
 pace) pace ;;
 buckets) buckets ;;
+console) browse ;;
 sources) sources ;;
 random) random ;;
 *) exit 2 ;;

@@ -49,6 +49,10 @@ pub struct Browser {
     /// The page.
     session: String,
     complaints: Vec<String>,
+    /// The legend of the group in which labels count; empty: the whole page.
+    group: String,
+    /// How many pages it has loaded.
+    pages: usize,
     /// How long a page may take to show what is expected.
     patience: Duration,
     _profile: TempDir,
@@ -125,6 +129,8 @@ impl Browser {
             last: 0,
             session: String::new(),
             complaints: Vec::new(),
+            group: String::new(),
+            pages: 0,
             patience: PATIENCE,
             _profile: profile,
         };
@@ -179,6 +185,7 @@ impl Browser {
                 self.complaints
                     .push(format!("{} {}", thrown["text"], thrown["exception"]["description"]));
             }
+            Some("Page.frameNavigated") => self.pages += 1,
             Some("Log.entryAdded") if params["entry"]["level"] == "error" => {
                 let entry = &params["entry"];
                 self.complaints.push(format!("{} {}", entry["text"], entry["url"]));
@@ -262,7 +269,7 @@ impl Browser {
 
     /// Clicks on whatever is called so, as soon as it can be clicked.
     pub fn click(&mut self, name: &str) {
-        let place = format!("({HELPERS}).place({})", json!(name));
+        let place = format!("({HELPERS}).place({}, {})", json!(name), json!(self.group));
         let place = self.until(format!("{name:?} to click on"), |browser| {
             browser.try_eval(&place).filter(|place| !place.is_null())
         });
@@ -279,8 +286,28 @@ impl Browser {
         self.patience = PATIENCE;
     }
 
+    /// As [`Self::reads`], on a page that waits for something which may take this long.
+    pub fn reads_within(&mut self, patience: Duration, text: &str) {
+        self.patience = patience;
+        self.reads(text);
+        self.patience = PATIENCE;
+    }
+
+    /// Acts only in the group of fields whose legend begins with this text.
+    pub fn within(&mut self, legend: &str, act: impl FnOnce(&mut Self)) {
+        let outer = std::mem::replace(&mut self.group, legend.to_owned());
+        act(self);
+        self.group = outer;
+    }
+
+    /// How many pages it has loaded so far. A redirect is no page.
+    pub fn pages(&mut self) -> usize {
+        self.eval("0");
+        self.pages
+    }
+
     fn goes_to(&mut self, label: &str) {
-        let field = format!("({HELPERS}).field({})", json!(label));
+        let field = format!("({HELPERS}).field({}, {})", json!(label), json!(self.group));
         self.until(format!("the field {label:?}"), |browser| {
             browser.try_eval(&field).filter(|found| *found == true)
         });
@@ -340,5 +367,13 @@ impl Browser {
     pub fn picture(&mut self) -> Vec<u8> {
         let picture = self.call("Page.captureScreenshot", json!({ "format": "png" }));
         STANDARD.decode(picture["data"].as_str().unwrap()).unwrap()
+    }
+
+    /// Takes a picture of the whole page, as PNG. The window keeps that height until the next [`Self::look`].
+    pub fn whole_picture(&mut self) -> Vec<u8> {
+        let size = self.eval("[innerWidth, document.documentElement.scrollHeight]");
+        let window = json!({ "width": size[0], "height": size[1], "deviceScaleFactor": 1, "mobile": false });
+        self.call("Emulation.setDeviceMetricsOverride", window);
+        self.picture()
     }
 }

@@ -44,6 +44,12 @@ fn long_the_rpm_and_the_tarball_make_a_standalone_host_and_leave_nothing() {
 
 #[test]
 #[ignore = "long tier"]
+fn long_setup_prints_a_link_that_signs_a_browser_in_once() {
+    assert!(passes("browser"));
+}
+
+#[test]
+#[ignore = "long tier"]
 fn long_the_manual_alone_replaces_a_lost_first_host() {
     assert!(passes("lost_host"));
 }

@@ -8,6 +8,7 @@ mod large;
 mod programs;
 mod roles;
 mod team;
+mod two_sites;
 
 use std::path::{Path, PathBuf};
 
@@ -105,6 +106,24 @@ fn first_of(browser: &mut Browser, console: &Console, list: &str) -> String {
     first.as_str().unwrap().to_owned()
 }
 
+/// The faults of the open page. If `TRESOR_PICTURES` names a directory, that gets a picture of the page.
+fn faults(browser: &mut Browser, name: &str, look: Look) -> Vec<String> {
+    let mut found = browser.faults();
+    let wide = browser.eval("document.documentElement.scrollWidth - document.documentElement.clientWidth");
+    if wide.as_i64().unwrap() > 1 {
+        found.push(format!("is wider than the window by {wide}"));
+    }
+    if let Some(directory) = std::env::var_os("TRESOR_PICTURES") {
+        let file = format!(
+            "{}-{look:?}.png",
+            name.replace(|c: char| !c.is_alphanumeric(), "-").trim_matches('-')
+        );
+        std::fs::write(Path::new(&directory).join(file), browser.whole_picture()).unwrap();
+        browser.look(look);
+    }
+    found.iter().map(|fault| format!("{name} {look:?}: {fault}")).collect()
+}
+
 /// Looks at pages as people with weak eyes, a screen reader or a telephone do.
 fn assert_usable(browser: &mut Browser, console: &Console, pages: &[&str]) {
     let mut found = Vec::new();
@@ -112,12 +131,7 @@ fn assert_usable(browser: &mut Browser, console: &Console, pages: &[&str]) {
         browser.look(look);
         for page in pages {
             browser.open(&console.at(page));
-            let faults = browser.faults();
-            found.extend(faults.into_iter().map(|fault| format!("{page} {look:?}: {fault}")));
-            let wide = browser.eval("document.documentElement.scrollWidth - document.documentElement.clientWidth");
-            if wide.as_i64().unwrap() > 1 {
-                found.push(format!("{page} {look:?}: is wider than the window by {wide}"));
-            }
+            found.extend(faults(browser, page, look));
         }
     }
     browser.look(Look::Light);
