@@ -6,9 +6,9 @@ use crate::ask::RequestContext;
 use crate::frame::FormProblem;
 use crate::pages::{
     approvals, audit, bulk, channels, cluster, cluster_settings, connections, fail_over, files, find, first_steps,
-    item, item_cures, item_drills, item_edit, items, job, jobs, mass_restore, new_vault, overview, pairing, plan_edit,
-    plans, point, policies, policy, protect, recovery_kit, reports, restore, restore_many, rules, tenants, tokens,
-    vault, vault_costs, vault_keys, vault_locks, vault_settings, vault_stores, vaults, worker,
+    item, item_cures, item_drills, item_edit, items, job, jobs, join, mass_restore, new_vault, overview, pairing,
+    plan_edit, plans, point, policies, policy, protect, recovery_kit, reports, restore, restore_many, rules, tenants,
+    tokens, vault, vault_costs, vault_keys, vault_locks, vault_settings, vault_stores, vaults, worker,
 };
 use crate::reply::{PageError, Reply};
 
@@ -62,7 +62,8 @@ pub(crate) const ROUTES: &[Route] = &[
     route!(POST "/cluster/confirm-clock" ConfirmClock cluster_settings::confirm_clock, keeps_form),
     route!(GET "/cluster/confirm-key" ConfirmKeyCopy cluster_settings::ask_key_copy),
     route!(POST "/cluster/confirm-key" ConfirmKeyCopy cluster_settings::confirm_key_copy, keeps_form),
-    route!(POST "/cluster/join" CreateJoinToken cluster::join),
+    route!(GET "/cluster/join" CreateJoinToken join::show),
+    route!(POST "/cluster/join" CreateJoinToken join::create_token, keeps_form),
     route!(POST "/cluster/limit" SetLimit cluster_settings::limit_store),
     route!(POST "/cluster/zone" SetZone cluster_settings::set_zone),
     route!(GET "/drill" StartDrill item_cures::ask_drill),

@@ -488,6 +488,8 @@ fn file(name: &str, kind: &'static str, body: Body) -> Response {
     let name: String = name.bytes().map(encode).collect();
     let headers = [
         (header::CONTENT_TYPE, kind.to_owned()),
+        // A file may be a recovery kit, or a guest's data.
+        (header::CACHE_CONTROL, String::from("no-store")),
         (
             header::CONTENT_DISPOSITION,
             format!("attachment; filename*=UTF-8''{name}"),

@@ -475,7 +475,7 @@ impl Story {
             // The same data must still be safe in the faulty vault.
             next = self.run(&["backup", &self.site.file("twin.img", disk(NEWEST)), "--vault", "main"]);
         }
-        if next.code != 0 && next.stderr.contains("claim the vault again") {
+        if next.code != 0 && next.stderr.contains("take the vault over again") {
             for item in ["web", "other"] {
                 self.run(&["item", "unprotect", item, "--yes", "--vault", "main"]);
             }

@@ -221,6 +221,16 @@ fn the_policy_that_nobody_named_is_told_in_plain_words_before_it_is_given() {
 }
 
 #[test]
+fn an_item_can_decline_the_default_policy() {
+    let here = Here::new();
+    here.on::<GetPolicyRequest, _>(Policy::default());
+    here.on::<ProtectItemRequest, _>(item("web"));
+    here.json(&["item", "protect", "web", "kvm-7:/vm/web.img", "--no-policy"]);
+    let request = here.only::<ProtectItemRequest>();
+    assert!(request.no_policy && request.spec.unwrap().policy.is_empty());
+}
+
+#[test]
 fn an_item_is_renamed_with_all_else_it_has_and_unprotected_when_confirmed() {
     let here = Here::new();
     here.on::<GetItemRequest, _>(item("web"));

@@ -5,6 +5,7 @@ use tresor_proto::v1;
 use tresor_vocabulary::values::{ApprovalState, Role};
 
 use crate::ask::RequestContext;
+use crate::command_line::CommandLine;
 use crate::frame::{Frame, Section};
 use crate::pickers::{Boxes, Select};
 use crate::reply::{PageError, Reply, page};
@@ -18,6 +19,7 @@ struct Page {
     all: v1::Approvals,
     people: Boxes,
     delay: Select,
+    commands: Vec<CommandLine>,
 }
 
 pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
@@ -32,12 +34,23 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         seconds if seconds % DAY == 0 => format!("{}d", seconds / DAY),
         seconds => format!("{seconds}s"),
     };
+    let (people, delay) = match ask.fields.has("delay") {
+        true => (ask.fields.all("people").map(str::to_owned).collect(), ask.text("delay")),
+        false => (all.people.clone(), delay),
+    };
+    let require = CommandLine::new("tresor approval require")
+        .option("people", &people.join(","))
+        .option("delay", &delay);
     page(&Page {
+        commands: [require]
+            .into_iter()
+            .chain(all.required.then(|| CommandLine::new("tresor approval off")))
+            .collect(),
         people: Boxes::new(
             "Administrators who approve",
             "people",
             &Vec::from_iter(admins.map(|token| token.name)),
-            &all.people,
+            &people,
         ),
         delay: Select::new("A request passes by itself after", "delay", delay)
             .option("never", "Never")

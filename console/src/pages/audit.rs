@@ -5,6 +5,7 @@ use futures::try_join;
 use tresor_proto::stored_texts::AuditFacts;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::hex;
+use tresor_vocabulary::values::AuditAction;
 
 use super::paging::{ROWS, links, token};
 use crate::ask::RequestContext;
@@ -51,6 +52,14 @@ fn entries_of(actor: &str) -> String {
     url("/audit", &[("q", actor)])
 }
 
+/// The hash chain fixes the stored text, so only the page can drop its internal words. A saved report has the stored text.
+fn in_plain_words(object: &str) -> String {
+    match object.rsplit_once(" has term ") {
+        Some((site, term)) if term.parse::<u64>().is_ok() => format!("{site} runs the VMs"),
+        _ => object.replace(" has our claim again", " has the vault again"),
+    }
+}
+
 pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let text = ask.fields.get("q").trim().to_owned();
     let request = v1::ListAuditRequest {
@@ -69,9 +78,12 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         time: clock.short(&entry.time),
         is_done: AuditFacts::from(&entry).is_done,
         actor: display_name(&entry.actor).to_owned(),
+        action: match entry.action() {
+            Some(AuditAction::ClaimVault) => String::from("create or take over vault"),
+            _ => entry.action,
+        },
         identity: entry.actor,
-        action: entry.action,
-        object: entry.object,
+        object: in_plain_words(&entry.object),
         outcome: entry.outcome,
     });
     let entries = entries.collect();

@@ -52,6 +52,7 @@ fn command(typed: &v1::AddChannelRequest) -> CommandLine {
             .options("email", typed.to.is_empty().then_some("ADDRESS"))
             .options("email", &typed.to)
             .option("smtp", without_password(&typed.smtp))
+            .options("secret-file", typed.smtp.contains('@').then_some("FILE"))
             .option("from", &typed.from),
     };
     line.options("vaults", &typed.vaults)

@@ -12,7 +12,7 @@ use crate::ask::RequestContext;
 use crate::frame::{Frame, Section};
 use crate::labels::{many, url};
 use crate::pickers::{Select, vault_names};
-use crate::reply::{PageError, Reply, page, secret_page};
+use crate::reply::{PageError, Reply, page};
 
 /// Clock skew against the leader above which the page warns.
 const CLOCK_MS: i64 = 60_000;
@@ -56,16 +56,6 @@ struct Page {
     limited_store: Select,
     zone: Select,
     join_why: Option<String>,
-}
-
-/// A join token, and the command that uses it.
-#[derive(Template)]
-#[template(path = "join.html")]
-struct Join {
-    frame: Frame,
-    token: String,
-    until: String,
-    command: String,
 }
 
 fn clock_is_off(clock_ms: i64) -> String {
@@ -198,33 +188,11 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     })
 }
 
-/// Creates a single-use join token. Resubmitting the form shows the same token.
-pub(crate) async fn join(ask: RequestContext) -> Result<Reply, PageError> {
-    let request = v1::CreateJoinTokenRequest {
-        idempotency_key: ask.key()?,
-        role: String::from("worker"),
-        ..v1::CreateJoinTokenRequest::default()
-    };
-    let (made, me) = try_join!(
-        ask.api.create_join_token(request),
-        ask.api.who_am_i(v1::WhoAmIRequest {})
-    )?;
-    secret_page(&Join {
-        until: ask.frame.clock.full(&made.expires),
-        command: format!(
-            "tresor setup hypervisor --join {} --token-file join-token",
-            me.coordinators.join(",")
-        ),
-        token: made.token,
-        frame: ask.frame.titled("Add a worker", Section::Cluster),
-    })
-}
-
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
-    use crate::testing::{Cluster, assert_harmless, frame};
+    use crate::testing::{assert_harmless, frame};
 
     fn voter(name: &str, reachable: bool) -> v1::Coordinator {
         v1::Coordinator {
@@ -277,23 +245,5 @@ mod tests {
         assert_eq!(spare(&three(true)), "The cluster tolerates 1 failure.");
         assert!(spare(&three(false)).starts_with("If one more fails"));
         assert!(spare(&[voter("c1", true)]).starts_with("No high availability"));
-    }
-
-    #[tokio::test]
-    async fn a_new_worker_gets_a_token_and_what_to_type() {
-        let made = v1::NewToken {
-            token: String::from("tresor_join_1"),
-            ..v1::NewToken::default()
-        };
-        let me = v1::WhoAmIResponse {
-            coordinators: vec![String::from("c1:7700"), String::from("c2:7700")],
-            ..v1::WhoAmIResponse::default()
-        };
-        let cluster = Cluster::new().answers("CreateJoinToken", &made).answers("WhoAmI", &me);
-        let form = "key=00000000000000000000000000000007";
-        let Reply::Secret(html) = join(cluster.ask(form)).await.unwrap() else {
-            panic!("it is a page");
-        };
-        assert!(html.contains("tresor_join_1") && html.contains("--join c1:7700,c2:7700"));
     }
 }

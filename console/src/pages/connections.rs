@@ -60,7 +60,10 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
 pub(crate) async fn save(ask: RequestContext) -> Result<Reply, PageError> {
     let key = ask.key()?;
     let form = BucketForm::read(&ask.fields, "", &all(&ask).await);
-    ask.api.set_connection(form.request(&key)?).await?;
+    match form.url() == ask.text("edit") {
+        true => drop(ask.api.set_connection(form.request(&key)?).await?),
+        false => form.connect(&ask.api, &key).await?,
+    }
     Ok(Reply::Go(String::from("/stores")))
 }
 

@@ -114,8 +114,8 @@ pub(crate) async fn ask_drill(ask: RequestContext) -> Result<Reply, PageError> {
     let machines = Vec::from_iter(items.filter_map(choice));
     if machines.is_empty() {
         return Err(PageError::invalid(
-            "no VM has a recovery point yet",
-            "Wait for a first backup. Jobs shows its progress.",
+            "this list has no VM with a recovery point yet",
+            "Wait for a first backup. You can also start a drill from the page of any point.",
         ));
     }
     let confirmation = Confirmation {

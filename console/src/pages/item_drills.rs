@@ -54,10 +54,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
             .options("check", &checks.checks)
             .option("timeout", &checks.timeout)
             .flag("exempt", is_exempt)
-            .flag(
-                "reset",
-                !is_exempt && checks.checks.is_empty() && checks.timeout.is_empty(),
-            ),
+            .flag("reset", true),
         frame: ask.frame.titled(format!("Drills of {name}"), Section::Items),
     })
 }

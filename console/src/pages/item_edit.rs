@@ -8,6 +8,7 @@ use tresor_vocabulary::failure::Kind;
 use super::job_display::job_url;
 use super::restore::hosts;
 use crate::ask::RequestContext;
+use crate::command_line::CommandLine;
 use crate::frame::{Frame, Section};
 use crate::labels::url;
 use crate::pickers::{Select, policy_names, vault_names, worker_names};
@@ -45,6 +46,21 @@ struct EditPage {
     policy: Select,
 }
 
+impl EditPage {
+    fn commands(&self) -> [CommandLine; 2] {
+        let change = CommandLine::new("tresor item protect")
+            .argument(&self.spec.name)
+            .option("label", "KEY=VALUE");
+        let rename = CommandLine::new("tresor item rename")
+            .argument(&self.spec.name)
+            .argument("NAME");
+        match self.spec.machine {
+            Some(_) => [rename, change.option("exclude-disk", "PATTERN")],
+            None => [rename, change.option("worker", "HOST")],
+        }
+    }
+}
+
 pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     let Page { item, spec, labels } = read(&ask).await?;
     let (workers, mut vaults, policies) = try_join!(worker_names(&ask), vault_names(&ask), policy_names(&ask))?;
@@ -77,6 +93,20 @@ fn move_request(ask: &RequestContext, item: &Page) -> Result<v1::StartItemMoveRe
     })
 }
 
+fn move_command(request: &v1::StartItemMoveRequest, name: &str) -> CommandLine {
+    let line = CommandLine::new("tresor item move")
+        .argument(name)
+        .option("to", &request.to_vault);
+    let line = request
+        .policy
+        .iter()
+        .fold(line, |line, policy| line.flag("policy", true).argument(policy));
+    request.labels.iter().fold(line, |line, new| {
+        let labels = new.labels.iter().map(|(key, value)| format!("{key}={value}"));
+        line.flag("no-labels", new.labels.is_empty()).options("label", labels)
+    })
+}
+
 #[derive(Template)]
 #[template(path = "item_move.html")]
 struct MovePage {
@@ -87,12 +117,15 @@ struct MovePage {
     /// The form's fields, which the confirmation sends again.
     fields: Vec<(&'static str, String)>,
     change: v1::OwnerChange,
+    command: CommandLine,
 }
 
 /// Shows who gains or keeps access, and which protections end.
 pub(crate) async fn review_move(ask: RequestContext) -> Result<Reply, PageError> {
     let item = read(&ask).await?;
-    let change = ask.api.plan_item_move(move_request(&ask, &item)?).await?;
+    let request = move_request(&ask, &item)?;
+    let command = move_command(&request, &item.spec.name);
+    let change = ask.api.plan_item_move(request).await?;
     let given = ["item", "to", "policy", "labels"].into_iter();
     let given = given.filter(|field| ask.fields.all(field).next().is_some());
     page(&MovePage {
@@ -105,6 +138,7 @@ pub(crate) async fn review_move(ask: RequestContext) -> Result<Reply, PageError>
         to: ask.text("to"),
         fields: given.map(|field| (field, ask.text(field))).collect(),
         change,
+        command,
     })
 }
 

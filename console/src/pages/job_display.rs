@@ -136,6 +136,7 @@ pub(super) fn result(job: &v1::Job, clock: &Clock) -> String {
                 clock.sentence(&job.why)
             )
         }
+        (Some(JobState::Running), Some(JobKind::Claim)) => String::from("setting up"),
         (Some(JobState::Running), _) => job.stage.clone(),
         _ => clock.sentence(&job.why),
     }

@@ -21,6 +21,7 @@ pub(crate) mod items;
 pub(crate) mod job;
 mod job_display;
 pub(crate) mod jobs;
+pub(crate) mod join;
 pub(crate) mod mass_restore;
 pub(crate) mod new_vault;
 pub(crate) mod overview;

@@ -72,6 +72,17 @@ impl VaultForm {
                 "choose a store at the other site",
             ));
         }
+        // ◆ A bucket's name has one connection. With two endpoints, both stores would end up at the second one.
+        let covers = |one: &StorePicker, other: &StorePicker| {
+            let bucket = one.new_connection();
+            bucket.is_some_and(|bucket| other.url(&self.name).starts_with(&format!("{}/", bucket.url())))
+        };
+        if self.is_geo_redundant && (covers(&self.store, &self.replica) || covers(&self.replica, &self.store)) {
+            return Err(PageError::invalid(
+                "both sites have a bucket of the same name",
+                "give the bucket at the other site another name",
+            ));
+        }
         if self.locks.is_on() && self.locked_urls().is_empty() {
             return Err(PageError::invalid(
                 "a directory has no object locks",
@@ -255,7 +266,7 @@ pub(crate) async fn create(ask: RequestContext) -> Result<Reply, PageError> {
     form.check()?;
     for (store, _) in form.stores() {
         if let Some(bucket) = store.new_connection() {
-            let saved = ask.api.set_connection(bucket.request(&key)?).await;
+            let saved = bucket.connect(&ask.api, &key).await;
             saved.map_err(|error| error.after(bucket.url()))?;
         }
     }
@@ -316,6 +327,40 @@ mod tests {
             (locks.len(), &*locks[0].store, &*locks[0].mode),
             (1, "s3://here/main", "governance")
         );
+    }
+
+    #[tokio::test]
+    async fn two_buckets_of_one_name_are_refused_before_any_change() {
+        let cluster = Cluster::new();
+        let form = GEO.replace(
+            "replica_kind=directory",
+            "replica_kind=s3&replica_bucket=here&replica_folder=far&replica_endpoint=https://far",
+        );
+        let refused = create(cluster.ask(&format!("{KEY}&{form}"))).await;
+        assert!(matches!(refused, Err(PageError::Refused { message, .. }) if message.contains("same name")));
+        assert_eq!(cluster.asked::<v1::SetConnectionRequest>("SetConnection"), []);
+    }
+
+    #[tokio::test]
+    async fn a_new_vault_never_replaces_a_connection_that_stores_use() {
+        for (encryption, is_refused) in [("", false), ("aws:kms", true)] {
+            let connections = vec![v1::Connection {
+                settings: Some(v1::StoreConnection {
+                    url: String::from("s3://here"),
+                    access_key_id: String::from("id"),
+                    server_side_encryption: encryption.to_owned(),
+                    ..Default::default()
+                }),
+                stores: vec![String::from("s3://here/other")],
+                ..Default::default()
+            }];
+            let cluster = Cluster::new()
+                .answers("ListConnections", &v1::ListConnectionsResponse { connections })
+                .answers("GetVault", &vault("ready"))
+                .answers("CheckLocks", &done_job());
+            assert_eq!(create(cluster.ask(&format!("{KEY}&{GEO}"))).await.is_err(), is_refused);
+            assert_eq!(cluster.asked::<v1::SetConnectionRequest>("SetConnection"), []);
+        }
     }
 
     #[tokio::test]

@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 use tresor_proto::v1;
 use tresor_vocabulary::values::VaultState;
 
-use super::pairing_code::PairingCode;
+use super::pairing_code::{ManagedKey, PairingCode};
 use super::{connections, vault_keys};
 use crate::api::PAUSE;
 use crate::ask::{RequestContext, key_for};
@@ -200,7 +200,16 @@ pub(crate) async fn add_standby(ask: RequestContext) -> Result<Reply, PageError>
         })
         .await
     {
-        Ok(known) if known.state() == Some(VaultState::Standby) => return Ok(plan_page),
+        Ok(known) if known.state() == Some(VaultState::Standby) => {
+            // The standby's former key may have expired, or the primary has removed it.
+            let request = v1::ImportKeyRequest {
+                idempotency_key: key_for(&key, "key"),
+                vault: known.id,
+                key_file: code.key_file.into(),
+                managed: code.managed.as_ref().map(ManagedKey::slots),
+            };
+            return ask.api.import_key(request).await.map(|_| plan_page);
+        }
         Ok(known) => {
             let hint = format!("paste the code into the console of site {}", code.site);
             return Err(PageError::invalid(
@@ -218,7 +227,7 @@ pub(crate) async fn add_standby(ask: RequestContext) -> Result<Reply, PageError>
         url: code.store.clone(),
         region: code.site.clone(),
         key_file: code.key_file.clone().into(),
-        managed: code.managed.as_ref().map(|key| key.slots()),
+        managed: code.managed.as_ref().map(ManagedKey::slots),
     };
     let vault = ask.api.add_standby(request).await?;
     match first_read(&ask, &vault.id, before).await {
@@ -273,6 +282,20 @@ mod tests {
         assert!(matches!(reply, Ok(Reply::Secret(_))));
         let page = html(reply);
         assert!(page.contains("bucket=near") && !page.contains("bucket=far"), "{page}");
+    }
+
+    #[tokio::test]
+    async fn an_existing_standby_takes_the_key_of_a_new_code() {
+        let vault = v1::Vault {
+            state: VaultState::Standby.into(),
+            ..Default::default()
+        };
+        let cluster = Cluster::new().answers("GetVault", &vault);
+        assert!(add_standby(cluster.ask(&form())).await.is_ok());
+        assert_eq!(
+            cluster.asked::<v1::ImportKeyRequest>("ImportKey")[0].key_file,
+            "the key"
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -62,6 +62,8 @@ struct Draft {
     saved: Option<v1::RecoveryPlan>,
     choices: Choices,
     file: PlanFile,
+    /// Why some fields of the form are not in the file.
+    unread: Option<PageError>,
 }
 
 /// The other sites at which the vault has a store.
@@ -90,7 +92,7 @@ async fn fetch_choices(ask: &RequestContext, vault: &v1::Vault, sites: [String; 
         .await;
     let items = v1::ListItemsRequest {
         vault: vault.id.clone(),
-        page_size: BOXES_MAX as u32,
+        page_size: LIST_MAX,
         ..Default::default()
     };
     let items = ask.api.list_items(items).await?;
@@ -98,11 +100,12 @@ async fn fetch_choices(ask: &RequestContext, vault: &v1::Vault, sites: [String; 
     let specs = items
         .items
         .into_iter()
-        .filter(|item| is_complete && item.protected)
+        .filter(|item| item.protected)
         .filter_map(|item| item.spec);
     let mut machines = Vec::from_iter(specs.filter(|spec| spec.machine.is_some()));
     machines.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(Choices {
+        has_boxes: is_complete && machines.len() <= BOXES_MAX,
         sites,
         offered: [resources.offered, resources.other_site],
         used: resources.used.unwrap_or_default(),
@@ -144,11 +147,11 @@ fn apply_fields(file: &mut PlanFile, fields: &Fields, choices: &Choices) -> Resu
             }
         }
     });
+    file.set_tables("step", plan_steps::read(file.tables("step"), fields, &choices.sites));
     for mapped in [Mapped::Network, Mapped::Storage] {
         let mappings = plan_mappings::read(mapped, file.tables(mapped.key()), fields, &choices.sites)?;
         file.set_tables(mapped.key(), mappings);
     }
-    file.set_tables("step", plan_steps::read(file.tables("step"), fields, &choices.sites));
     Ok(())
 }
 
@@ -183,9 +186,10 @@ async fn draft(ask: &RequestContext) -> Result<Draft, PageError> {
         (None, Some(plan)) => PlanFile::parse(plan.files.get(&plan.version).map_or("", String::as_str))?,
         (None, None) => PlanFile::new(&vault.name, &vault.name, &choices.sites),
     };
-    if ask.fields.has("base") {
-        apply_fields(&mut file, &ask.fields, &choices)?;
-    }
+    let unread = ask
+        .fields
+        .has("base")
+        .then(|| apply_fields(&mut file, &ask.fields, &choices).err());
     if ask.fields.has("plan_name") {
         set_text(file.settings_mut(), "name", &ask.text("plan_name"));
         set_list(file.settings_mut(), "sites", &choices.sites);
@@ -195,6 +199,7 @@ async fn draft(ask: &RequestContext) -> Result<Draft, PageError> {
         saved,
         choices,
         file,
+        unread: unread.flatten(),
     })
 }
 
@@ -213,6 +218,7 @@ impl Draft {
     }
 
     fn request(&self, fields: &Fields) -> Result<v1::ApplyRecoveryPlanRequest, PageError> {
+        self.unread.clone().map_or(Ok(()), Err)?;
         let toml = self.file.text();
         let is_saved = self
             .saved

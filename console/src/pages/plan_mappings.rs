@@ -234,7 +234,7 @@ pub(super) fn forms(mapped: Mapped, mappings: &[Table], choices: &Choices) -> Ve
         .collect()
 }
 
-/// Applies the form's rows to the file's mappings. A row that lacks a side maps nothing.
+/// Applies the form's rows to the file's mappings. A row without the other site maps nothing.
 pub(super) fn read(
     mapped: Mapped,
     before: Vec<Table>,
@@ -246,8 +246,15 @@ pub(super) fn read(
     for index in (0..).take_while(|index| fields.has(&field(mapped, *index, SIDES[0]))) {
         let mut mapping = before.next().unwrap_or_default();
         let [here, there] = SIDES.map(|side| Place::read(fields, &field(mapped, index, side)));
-        let (Some(here), Some(there)) = (here?, there?) else {
-            continue;
+        let (here, there) = match (here?, there?) {
+            (Some(here), Some(there)) => (here, there),
+            (None, Some(there)) => {
+                return Err(PageError::invalid(
+                    format!("the mapping to {} lacks its side at site {}", there.label(), sites[0]),
+                    "",
+                ));
+            }
+            (_, None) => continue,
         };
         for (site, place) in sites.iter().zip([here, there]) {
             if Place::of(&mapping, site).as_ref() != Some(&place) {

@@ -22,8 +22,10 @@ pub(super) struct Choices {
     pub(super) offered: [Option<v1::HostResources>; 2],
     /// What the vault's VMs use at this site.
     pub(super) used: v1::HostResources,
-    /// The vault's VMs. Empty if they are too many for checkboxes.
+    /// The vault's VMs; only the first ones of a large vault.
     pub(super) machines: Vec<v1::ItemSpec>,
+    /// They are few enough for checkboxes.
+    pub(super) has_boxes: bool,
 }
 
 impl Choices {
@@ -77,6 +79,7 @@ impl StepForm {
         let names = choices
             .machines
             .iter()
+            .filter(|_| choices.has_boxes)
             .map(|machine| (machine.name.as_str(), machine.name.as_str()));
         let boxes = names.chain([(ALL, "All other VMs, also future ones")]);
         let boxes = boxes.map(|(value, label)| {
@@ -116,7 +119,7 @@ impl StepForm {
             index,
             kind: kind(step),
             patterns: Vec::from_iter(patterns.cloned()).join(", "),
-            has_boxes: !choices.machines.is_empty(),
+            has_boxes: choices.has_boxes,
             machines: Boxes::with_texts("VMs", field(index, "start"), boxes),
             has_replica: flag(step, "replica"),
             is_together: flag(step, "together"),

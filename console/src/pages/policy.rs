@@ -250,9 +250,18 @@ fn command(known: &v1::PolicySpec, spec: &v1::PolicySpec) -> String {
         Some(drills) => {
             let checks = drills.checks.unwrap_or_default();
             options.push(("drill-every", drills.every));
-            options.extend(drills.windows.into_iter().map(|window| ("drill-window", window)));
-            options.extend(checks.checks.into_iter().map(|check| ("drill-check", check)));
-            options.extend(tresor_proto::some(checks.timeout).map(|timeout| ("drill-timeout", timeout)));
+            let before = drills_before.unwrap_or_default();
+            let checks_before = before.checks.unwrap_or_default();
+            // The command keeps each setting that it does not name.
+            let mut list = |option, before: &[String], now: Vec<String>, none: &str| {
+                let cleared = (now.is_empty() && !before.is_empty()).then(|| none.to_owned());
+                options.extend(now.into_iter().chain(cleared).map(|value| (option, value)));
+            };
+            list("drill-window", &before.windows, drills.windows, "always");
+            list("drill-check", &checks_before.checks, checks.checks, "default");
+            if checks.timeout != checks_before.timeout {
+                options.push(("drill-timeout", checks.timeout));
+            }
         }
     }
     let (verb, name) = match known.name.as_str() {

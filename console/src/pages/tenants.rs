@@ -2,6 +2,7 @@
 
 use askama::Template;
 use tresor_proto::v1;
+use tresor_vocabulary::glob::fits;
 use tresor_vocabulary::values::Role;
 
 use super::tokens;
@@ -128,6 +129,31 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     draw(ask, String::new()).await
 }
 
+/// The first matching rule wins. So an earlier, wider rule would give the tenant's VMs to somebody else.
+fn check_rule(rule: &v1::Rule, earlier: &[v1::Rule]) -> Result<(), PageError> {
+    let is_wider = |known: &&v1::Rule| {
+        known.provider.is_empty() && known.metadata.is_empty() && fits(&known.pattern, &rule.pattern)
+    };
+    match earlier.iter().take_while(|known| *known != rule).find(is_wider) {
+        Some(wider) => Err(PageError::invalid(
+            format!("rule {} comes first, and would take these VMs", wider.name),
+            "remove that rule under Items, Rules, and add it again after this tenant",
+        )),
+        None => Ok(()),
+    }
+}
+
+/// A group has one grant, and a new one would replace it.
+fn check_group(grant: &v1::GroupGrant, known: &[v1::GroupGrant]) -> Result<(), PageError> {
+    match known.iter().find(|known| known.group == grant.group && *known != grant) {
+        Some(known) => Err(PageError::invalid(
+            format!("group {} already has the role {}", known.group, known.role),
+            "choose another group, or first remove its access",
+        )),
+        None => Ok(()),
+    }
+}
+
 /// The tenant gets access last. So a refusal leaves no token that nobody has seen.
 pub(crate) async fn add(mut ask: RequestContext) -> Result<Reply, PageError> {
     let (key, form) = (ask.key()?, TenantForm::read(&ask));
@@ -141,7 +167,17 @@ pub(crate) async fn add(mut ask: RequestContext) -> Result<Reply, PageError> {
         overwrite_any: false,
     });
     let (quota, rule) = (QuotaPicker::read(&ask.fields)?, form.rule(&ask)?);
+    let grant = (!form.group.is_empty()).then(|| v1::GroupGrant {
+        group: form.group,
+        role: form.role.clone(),
+        scope: scope.clone(),
+    });
     tokens::check_scopes(&ask).await?;
+    let rules = ask.api.list_rules(v1::ListRulesRequest {}).await?.rules;
+    rule.iter().try_for_each(|rule| check_rule(rule, &rules))?;
+    if let Some(grant) = &grant {
+        check_group(grant, &ask.api.get_sign_in(v1::GetSignInRequest {}).await?.groups)?;
+    }
     if quota > 0 {
         let request = v1::SetQuotaRequest {
             idempotency_key: key_for(&key, "quota"),
@@ -152,17 +188,12 @@ pub(crate) async fn add(mut ask: RequestContext) -> Result<Reply, PageError> {
     }
     // An earlier try of this form may have added the rule.
     if let Some(rule) = rule
-        && !ask.api.list_rules(v1::ListRulesRequest {}).await?.rules.contains(&rule)
+        && !rules.contains(&rule)
     {
         let (idempotency_key, rule) = (key_for(&key, "rule"), Some(rule));
         ask.api.add_rule(v1::AddRuleRequest { idempotency_key, rule }).await?;
     }
-    if !form.group.is_empty() {
-        let grant = Some(v1::GroupGrant {
-            group: form.group,
-            role: form.role,
-            scope,
-        });
+    if grant.is_some() {
         ask.api
             .allow_group(v1::AllowGroupRequest {
                 idempotency_key: key,
@@ -206,6 +237,36 @@ mod tests {
             ..Default::default()
         };
         Cluster::new().answers("WhoAmI", &me)
+    }
+
+    #[tokio::test]
+    async fn a_wider_rule_or_a_group_with_a_role_stops_the_form_before_any_change() {
+        let rules = vec![v1::Rule {
+            pattern: String::from("*"),
+            ..Default::default()
+        }];
+        let groups = vec![v1::GroupGrant {
+            group: String::from("admins"),
+            role: String::from("admin"),
+            scope: None,
+        }];
+        let cluster = cluster()
+            .answers("ListRules", &v1::ListRulesResponse { rules })
+            .answers(
+                "GetSignIn",
+                &v1::SignIn {
+                    groups,
+                    ..Default::default()
+                },
+            );
+        for choice in ["pattern=shop-*", "group=admins"] {
+            assert!(
+                add(cluster.ask(&format!("{KEY}&name=shop&vault=main&quota=2&{choice}")))
+                    .await
+                    .is_err()
+            );
+        }
+        assert_eq!(cluster.asked::<v1::SetQuotaRequest>("SetQuota"), []);
     }
 
     #[tokio::test]

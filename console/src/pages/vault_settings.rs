@@ -204,6 +204,12 @@ pub(super) fn about(vault: &v1::Vault, action: &'static str) -> Confirmation {
 
 pub(crate) async fn ask_removal(ask: RequestContext) -> Result<Reply, PageError> {
     let vault = fetch_vault(&ask).await?;
+    if vault.items > 0 {
+        return Err(PageError::invalid(
+            format!("vault {} still protects {}", vault.name, many(vault.items, "item")),
+            "first unprotect them under Items, or move them to another vault",
+        ));
+    }
     let key = match recovery_kit::can_be_recovered(&vault) {
         true => "`tresor vault take-over` brings it back, with its recovery kit or another of its keys.",
         false => "This vault has no recovery kit. Print one first, if you may ever need these backups again.",
@@ -211,11 +217,7 @@ pub(crate) async fn ask_removal(ask: RequestContext) -> Result<Reply, PageError>
     let confirmation = Confirmation {
         title: format!("Remove vault {}", vault.name),
         paragraphs: vec![
-            format!(
-                "The cluster forgets the vault with {} and {}, and its backups end.",
-                many(vault.items, "item"),
-                many(vault.points, "point")
-            ),
+            format!("The cluster forgets the vault with {}.", many(vault.points, "point")),
             format!("Its data stay in {}.", human::url(&vault.url)),
             key.to_owned(),
         ],

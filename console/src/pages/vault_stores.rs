@@ -74,7 +74,7 @@ pub(crate) async fn add(ask: RequestContext) -> Result<Reply, PageError> {
     let (key, vault) = (ask.key()?, fetch_vault(&ask).await?);
     let store = StorePicker::read(&ask.fields, "", &connections::all(&ask).await);
     if let Some(bucket) = store.new_connection() {
-        ask.api.set_connection(bucket.request(&key)?).await?;
+        bucket.connect(&ask.api, &key).await?;
     }
     let request = v1::AddStoreRequest {
         idempotency_key: key_for(&key, "replica"),

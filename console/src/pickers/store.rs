@@ -5,6 +5,7 @@ use bytes::Bytes;
 use tresor_proto::v1;
 
 use super::Select;
+use crate::api::Api;
 use crate::ask::{Fields, key_for};
 use crate::command_line::CommandLine;
 use crate::reply::PageError;
@@ -24,6 +25,10 @@ pub(crate) struct BucketForm {
     settings: v1::StoreConnection,
     /// A saved connection has this URL.
     is_saved: bool,
+    /// The settings differ from the saved ones.
+    is_changed: bool,
+    /// Stores use the saved connection.
+    is_in_use: bool,
     secret: String,
 }
 
@@ -33,6 +38,8 @@ impl BucketForm {
             prefix,
             settings,
             is_saved: true,
+            is_changed: false,
+            is_in_use: false,
             secret: String::new(),
         }
     }
@@ -61,27 +68,32 @@ impl BucketForm {
                 .split_whitespace()
                 .eq(certificates.split_whitespace())
         };
+        let settings = v1::StoreConnection {
+            url,
+            endpoint: text("endpoint"),
+            region: text("s3_region"),
+            access_key_id: text("key_id"),
+            // The cluster drops the saved secret if the certificates differ by a single byte.
+            ca_certificates: saved
+                .as_ref()
+                .filter(has_same_certificates)
+                .map_or(certificates.clone(), |saved| saved.ca_certificates.clone()),
+            allow_http: text("http") == "1",
+            virtual_hosted: text("virtual") == "1",
+            overwrites: text("overwrites") == "1",
+            server_side_encryption: text("encryption"),
+            kms_key_id: text("kms_key"),
+            ..saved.clone().unwrap_or_default()
+        };
         Self {
             prefix,
             is_saved: saved.is_some(),
+            is_changed: saved.as_ref() != Some(&settings),
+            is_in_use: known
+                .iter()
+                .any(|known| known.settings == saved && !known.stores.is_empty()),
             secret: text("secret"),
-            settings: v1::StoreConnection {
-                url,
-                endpoint: text("endpoint"),
-                region: text("s3_region"),
-                access_key_id: text("key_id"),
-                // The cluster drops the saved secret if the certificates differ by a single byte.
-                ca_certificates: saved
-                    .as_ref()
-                    .filter(has_same_certificates)
-                    .map_or(certificates.clone(), |saved| saved.ca_certificates.clone()),
-                allow_http: text("http") == "1",
-                virtual_hosted: text("virtual") == "1",
-                overwrites: text("overwrites") == "1",
-                server_side_encryption: text("encryption"),
-                kms_key_id: text("kms_key"),
-                ..saved.unwrap_or_default()
-            },
+            settings,
         }
     }
 
@@ -128,10 +140,25 @@ impl BucketForm {
         })
     }
 
+    /// Saves a connection that the user takes for a new one.
+    ///
+    /// Other vaults may depend on a saved connection, so only its own form changes it. A repeated form skips it, and needs no new approval.
+    pub(crate) async fn connect(&self, api: &Api, key: &Bytes) -> Result<(), PageError> {
+        match (self.is_in_use, self.is_changed) {
+            (true, true) => Err(PageError::invalid(
+                format!("{} is connected with other settings, and stores use it", self.url()),
+                "choose it as a connected bucket, or edit it under Vaults, Store connections",
+            )),
+            (true, false) => Ok(()),
+            (false, false) if self.secret.is_empty() => Ok(()),
+            (false, _) => api.set_connection(self.request(key)?).await.map(drop),
+        }
+    }
+
     pub(crate) fn command(&self) -> CommandLine {
         let settings = &self.settings;
         let timeout = Some(settings.request_timeout_seconds).filter(|seconds| *seconds > 0);
-        let has_secret = !self.is_saved && (!settings.access_key_id.is_empty() || self.parts().0 == "gs");
+        let has_secret = self.is_changed && (!settings.access_key_id.is_empty() || self.parts().0 == "gs");
         CommandLine::new("tresor connection set")
             .argument(&settings.url)
             .option("endpoint", &settings.endpoint)

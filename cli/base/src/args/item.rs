@@ -70,6 +70,10 @@ pub struct ItemProtectArgs {
     #[arg(long, value_name = "NAME")]
     pub policy: Option<String>,
 
+    /// Give it no policy, not even "default": backups run only on demand, and its points stay
+    #[arg(long, conflicts_with = "policy")]
+    pub no_policy: bool,
+
     /// The host whose worker reads the disks
     #[arg(long, value_name = "HOST")]
     pub worker: Option<String>,

@@ -41,7 +41,10 @@ fn no_disks(item: &str, disk: &str) -> CliError {
 }
 
 /// Protects an item. Without a disk, it changes an existing one.
-pub(super) async fn run(app: &App, args: ItemProtectArgs) -> Result<Answer, CliError> {
+pub(super) async fn run(app: &App, mut args: ItemProtectArgs) -> Result<Answer, CliError> {
+    if args.no_policy {
+        args.policy = Some(String::new());
+    }
     let cluster = app.need_cluster("item protect")?;
     check_item_name(&args.item).map_err(|error| CliError::usage(error.to_string()))?;
     let name = human::plain(&args.item);
@@ -49,15 +52,15 @@ pub(super) async fn run(app: &App, args: ItemProtectArgs) -> Result<Answer, CliE
     let item = if args.disks.is_empty() && !args.machine.names_one() {
         change(app, &cluster, args).await.doing(doing)?
     } else {
-        let also = args.also;
+        let choices = Choices::of(&args);
         let (spec, is_protected) = match args.machine.names_one() {
             true => of_machine(app, &cluster, args).await?,
             false => (spec(app, &cluster, args).await?, false),
         };
         let protected = match is_protected {
             // It stays under its policy, or without one.
-            true => ask(&cluster, spec.clone(), also).await,
-            false => protect(app, &cluster, spec.clone(), also).await,
+            true => ask(&cluster, spec.clone(), choices).await,
+            false => protect(app, &cluster, spec.clone(), choices).await,
         };
         let protected = match protected {
             Err(CliError::Cluster(ClusterError::Refused(refusal))) if refusal.kind == Kind::Fenced => {
@@ -83,9 +86,25 @@ pub(super) async fn run(app: &App, args: ItemProtectArgs) -> Result<Answer, CliE
     Ok(app.screen.answer(&item, || text(&item)))
 }
 
+/// The options that are no part of an item's spec.
+#[derive(Clone, Copy)]
+struct Choices {
+    also: bool,
+    no_policy: bool,
+}
+
+impl Choices {
+    fn of(args: &ItemProtectArgs) -> Self {
+        Self {
+            also: args.also,
+            no_policy: args.no_policy,
+        }
+    }
+}
+
 /// Protects the item. Without `--policy`, applies the policy `default` if it exists, and first prints what that policy does.
-async fn protect(app: &App, cluster: &Cluster, mut spec: ItemSpec, also: bool) -> Result<Item, CliError> {
-    if spec.policy.is_empty() {
+async fn protect(app: &App, cluster: &Cluster, mut spec: ItemSpec, choices: Choices) -> Result<Item, CliError> {
+    if spec.policy.is_empty() && !choices.no_policy {
         match cluster.get_policy(DEFAULT_POLICY).await {
             Ok(policy) => {
                 app.screen.say(&default_text(&spec.name, &policy));
@@ -95,17 +114,18 @@ async fn protect(app: &App, cluster: &Cluster, mut spec: ItemSpec, also: bool) -
             Err(error) => return Err(error.into()),
         }
     }
-    ask(cluster, spec, also).await
+    ask(cluster, spec, choices).await
 }
 
 /// How long the command waits for a VM that no worker has reported.
 const DISCOVERY_SECONDS: u32 = 5;
 
-async fn ask(cluster: &Cluster, spec: ItemSpec, also: bool) -> Result<Item, CliError> {
+async fn ask(cluster: &Cluster, spec: ItemSpec, choices: Choices) -> Result<Item, CliError> {
     let is_discovered = spec.machine.as_ref().is_some_and(|machine| !machine.name.is_empty());
     let request = ProtectItemRequest {
         spec: Some(spec),
-        also,
+        also: choices.also,
+        no_policy: choices.no_policy,
         ..Default::default()
     };
     // A script may have defined the VM a moment ago, and its worker is about to report it.
@@ -188,13 +208,13 @@ async fn change(app: &App, cluster: &Cluster, args: ItemProtectArgs) -> Result<I
         let disk = if cluster.is_of_home() { "/PATH" } else { "HOST:/PATH" };
         return Err(no_disks(&args.item, disk));
     };
-    let also = args.also;
+    let choices = Choices::of(&args);
     let version = known.version;
     let mut known_spec = known.spec.unwrap_or_default();
     known_spec.machine = machine::changed(app, cluster, known_spec.machine, &args.machine).await?;
     let spec = changed(known_spec, args)?;
     if !known.protected {
-        return protect(app, cluster, spec, also).await;
+        return protect(app, cluster, spec, choices).await;
     }
     let request = UpdateItemRequest {
         version,

@@ -148,6 +148,16 @@ async fn a_used_network_gets_a_row_with_the_networks_of_the_other_site() {
 }
 
 #[tokio::test]
+async fn a_mapping_that_lacks_this_site_is_refused() {
+    let cluster = with_plan(3);
+    let fields = form(&cluster, "vault=main")
+        .await
+        .replace("network2_there=&", "network2_there=bridge%3Afar0&");
+    assert!(save(cluster.ask(&fields)).await.is_err());
+    assert!(html(show(cluster.ask(&fields)).await).contains("lacks its side at site a"));
+}
+
+#[tokio::test]
 async fn a_step_moves_with_its_comment_and_can_be_removed() {
     let cluster = with_plan(3);
     let moved = form(&cluster, &(form(&cluster, "vault=main").await + "&move_up=1")).await;

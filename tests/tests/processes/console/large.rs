@@ -91,6 +91,8 @@ fn long_pages_of_100_000_items_are_small_and_quick() {
     let mut cluster = Cluster::start_paced(1, Pace::Real);
     cluster.add_worker("w1");
     cluster.make_vault();
+    let second = format!("file://{}", cluster.text("second"));
+    cluster.verb(&["vault", "store", "add", "main", &second, "--region", "far", "--yes"]);
     protect(&cluster);
     let console = console(&cluster, &["--behind-proxy"]);
     // The console takes a token for its session, too.
@@ -110,6 +112,23 @@ fn long_pages_of_100_000_items_are_small_and_quick() {
         "/cluster",
         "/audit",
         "/restore-many?all=1&q=machine-0001",
+    ];
+    let for_admins = [
+        "/channels?guided=1",
+        "/item/drills?item=machine-050000",
+        "/plan/edit?vault=main",
+        "/plan/new",
+        "/policy?guided=1",
+        "/protect?guided=1",
+        "/rules",
+        "/standby",
+        "/stores",
+        "/tenants",
+        "/tokens",
+        "/vault?name=main",
+        "/vault/kit?name=main&guided=1",
+        "/vault/settings?name=main",
+        "/vaults/new?guided=1",
     ];
     // The first tenant has every item, and the second has one in fifty.
     let tenants = [["--only-vault", "main"], ["--only-label", "rack=0"]].map(|scope| {
@@ -137,7 +156,12 @@ fn long_pages_of_100_000_items_are_small_and_quick() {
     if seconds > SECONDS {
         slow.push(format!("tresor status: {seconds} s"));
     }
-    for (page, cookie) in pages.into_iter().map(|page| (page, &cookie)).chain(limited) {
+    for (page, cookie) in pages
+        .into_iter()
+        .chain(for_admins)
+        .map(|page| (page, &cookie))
+        .chain(limited)
+    {
         let address = console.at(page).replace("https://", "http://");
         let all = (0..TRIES).map(|_| fetched(&address, cookie));
         let (seconds, size) = all.min_by(|one, other| one.0.total_cmp(&other.0)).unwrap();
