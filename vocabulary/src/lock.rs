@@ -15,7 +15,7 @@ pub const SHARES: usize = 7;
 /// The bit set of all shares.
 pub const ALL_SHARES: u8 = (1 << SHARES) - 1;
 
-/// What a store had whole at some time stays readable for `period` more seconds. The coordinators' log stores these fields.
+/// A point that is complete in a store stays readable for `period` more seconds. The coordinators' log stores these fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockPolicy {
     /// The lock period in seconds.

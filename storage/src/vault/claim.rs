@@ -184,7 +184,11 @@ fn shown(text: &str, max: usize) -> String {
 pub async fn list_claims(backend: &dyn Backend) -> Result<Claims> {
     let mut claims = Claims::default();
     let mut listing = backend.list(names::CLUSTER);
-    while let Some(object) = listing.try_next().await.doing(|| String::from("list the claims"))? {
+    while let Some(object) = listing
+        .try_next()
+        .await
+        .doing(|| String::from("list the owners of the vault"))?
+    {
         if claims.listed.len() + claims.ignored_count >= CLAIMS_MAX {
             return Err(VaultError::TooMany(names::CLUSTER, CLAIMS_MAX).into());
         }
@@ -389,7 +393,7 @@ pub async fn claim_for_site(
         {
             Some(rival) if is_exclusive && holds(Rule::TakeBack) => Err(crate::Error::from(VaultError::TakenOver(
                 String::from("the other site"),
-                format!("claim {}", rival.number),
+                format!("ownership change {}", rival.number),
             ))),
             _ => Ok(listed),
         }

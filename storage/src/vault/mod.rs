@@ -54,7 +54,7 @@ pub enum VaultError {
     #[error("{0} took the vault over at {1}")]
     TakenOver(String, String),
     /// Our claim was deleted, or the store does not list it.
-    #[error("the store no longer lists our claim {0} on the vault")]
+    #[error("the store no longer names us as the owner of the vault ({0})")]
     ClaimGone(String),
     /// A folder has more objects than its bound allows.
     #[error("more than {1} objects in {0}")]

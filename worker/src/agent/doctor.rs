@@ -197,7 +197,7 @@ impl WorkerChecks {
                 let written = host::writable(Check::Stores, &directory, Some("--store-dir")).await;
                 return Some(written).filter(|finding| finding.outcome != Outcome::Ok);
             }
-            (ClaimState::TakenOver, _) => "another cluster has claimed it (docs/runbooks/TresorStoreTakenOver.md)",
+            (ClaimState::TakenOver, _) => "another cluster has taken it over (docs/runbooks/TresorStoreTakenOver.md)",
             (_, Some(_)) => "mount that directory on this host, or limit this worker's stores with --reaches",
             (_, None) => "check the network, and the store's credentials in /etc/tresor/config.toml",
         };

@@ -56,7 +56,7 @@ fn hint(error: &JobError, (vault, url): (&str, &str), item: Option<&str>) -> Str
     }
     if matches!(vault_error(error), Some(VaultError::ClaimGone(..))) {
         return format!(
-            "check that the store's disk is mounted. If the claim stays lost, keep a copy of the vault's key, and claim the vault again: `tresor item unprotect ITEM` for its items, `tresor vault remove {vault}`, which keeps the data, and `tresor vault take-over {vault} --store {url}`"
+            "check that the store's disk is mounted. If the error stays, keep a copy of the vault's key, and take the vault over again: `tresor item unprotect ITEM` for its items, `tresor vault remove {vault}`, which keeps the data, and `tresor vault take-over {vault} --store {url}`"
         );
     }
     if let Some(error) = error.component::<LiveError>() {

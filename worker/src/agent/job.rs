@@ -94,12 +94,10 @@ impl Job {
 
     /// The cluster's claim, which every write to the vault requires.
     pub(crate) fn claim(&self) -> Result<ListedClaim, JobError> {
-        self.lease.vault.claim.ok_or_else(|| {
-            JobError::Lease(format!(
-                "the cluster does not hold the claim on vault {} yet",
-                self.lease.vault.name
-            ))
-        })
+        self.lease
+            .vault
+            .claim
+            .ok_or_else(|| JobError::Lease(format!("the cluster does not own vault {} yet", self.lease.vault.name)))
     }
 
     /// `None` until the log has damage tables.

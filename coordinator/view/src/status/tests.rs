@@ -314,7 +314,7 @@ fn a_vault_that_is_claimed_anew_is_told_from_then_on_and_not_since_it_was_made()
     story.advance(20 * 60_000);
     let later = says(&story);
     assert!(
-        later.contains("Vault main is still being claimed after 20 minutes"),
+        later.contains("Vault main is still being taken over after 20 minutes"),
         "not made, and not since it was: {later}"
     );
 }

@@ -79,7 +79,7 @@ pub enum ControlError {
         there: String,
     },
     /// A store lacks a pack that it had. It is not trusted until it has been resynced with the other stores.
-    #[error("store {store} of the vault lacks pack {pack}, which it had; somebody has set it back")]
+    #[error("a store of the vault lacks pack {pack}, which it had; somebody has set it back")]
     SetBack { store: u16, pack: PackId },
     #[error("{holder} is using this home")]
     Busy { holder: String },

@@ -54,7 +54,7 @@ async fn run_task(job: &Job, of: &Of, task: Task) -> Result<(TaskResult, Request
                 let member = vault.vault.copies().and_then(|copies| copies.member(number));
                 let backend = &member.ok_or_else(missing)?.backend;
                 // The store's disk may not be mounted on this host.
-                open_header(backend.as_ref(), &format!("store {number}")).await?;
+                open_header(backend.as_ref(), "the store").await?;
                 screen(job, Arc::new(vault.vault.in_store(Arc::clone(backend))), task).await?
             }
         }

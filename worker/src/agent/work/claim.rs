@@ -218,9 +218,9 @@ async fn claim_of_making(vault: &JobVault) -> Result<ListedClaim, JobError> {
         // A new vault's header names the cluster that created it.
         Some((listed, Some(_))) if listed.cluster == vault.header.first_cluster => Ok(listed),
         // This claim comes from no attempt to create the vault.
-        Some((listed, Some(_))) => Err(JobError::NotAsMade {
+        Some((_, Some(_))) => Err(JobError::NotAsMade {
             url: vault.url.clone(),
-            what: format!("somebody else has taken it over with claim {}", listed.number),
+            what: String::from("somebody else has taken it over"),
         }),
         Some((listed, None)) => Err(FormatError::Malformed("claim of the vault", "cannot be read"))
             .doing(|| format!("read {}", listed.object_name()))

@@ -89,8 +89,8 @@ pub(super) async fn check_term(job: &Job, vault: &JobVault, others: &[String], k
         survey(job, vault, others).await
     };
     match stores.iter().map(|(_, term)| *term).fold(own.term, u64::max) {
-        term if term > known => Err(JobError::Recovery(format!(
-            "a failover has moved this vault to term {term}; only `tresor vault standby` and `tresor recovery failover` take it over"
+        term if term > known => Err(JobError::Recovery(String::from(
+            "a failover has moved this vault to another site; only `tresor vault standby` and `tresor recovery failover` take it over",
         ))),
         _ => Ok(stores.iter().map(|(store, _)| store.claim).max().unwrap_or(0)),
     }
