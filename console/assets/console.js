@@ -210,6 +210,8 @@ const plan = (form, wait) => {
   ask(form, wait, `${form.dataset.plan}?preview`, show, fields);
 };
 for (const form of $$("form[data-plan-now]")) plan(form, 0);
+// The user may have supplied in another tab what the preview has missed.
+for (const form of $$("form[data-plan-on-return]")) addEventListener("focus", () => plan(form, 0));
 document.addEventListener("input", (event) => {
   const form = event.target.form;
   if (event.target.matches("[data-all]")) {
@@ -263,7 +265,7 @@ const help = $("#help");
 const letters = $("#letters");
 letters.checked = preferred("letters") !== "off";
 letters.addEventListener("change", () => prefer("letters", letters.checked ? "on" : "off"));
-$("#keys").addEventListener("click", (event) => {
+$("#shortcuts").addEventListener("click", (event) => {
   event.preventDefault();
   help.showModal();
 });

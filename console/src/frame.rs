@@ -150,7 +150,9 @@ impl FormProblem {
     pub(crate) fn of(error: &PageError) -> Option<Self> {
         let (message, hint) = match error {
             PageError::Refused { message, hint, .. } => (message.clone(), hint.clone()),
-            PageError::Missing(message) | PageError::NeedsApproval(message) => (message.clone(), String::new()),
+            PageError::Missing(message) | PageError::Denied(message) | PageError::NeedsApproval(message) => {
+                (message.clone(), String::new())
+            }
             _ => return None,
         };
         Some(Self {
@@ -178,7 +180,11 @@ impl Frame {
 
     /// A limited role has no pages about the whole cluster.
     pub(crate) fn shows(&self, section: &Section) -> bool {
-        !self.who.is_limited || !matches!(section, Section::Recovery | Section::Cluster | Section::Audit)
+        match section {
+            Section::Audit => !self.who.is_limited && self.who.may("ListAudit").is_none(),
+            Section::Recovery | Section::Cluster => !self.who.is_limited,
+            _ => true,
+        }
     }
 
     /// The badge of a menu entry: a count and its label.

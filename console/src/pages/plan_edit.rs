@@ -173,7 +173,14 @@ async fn draft(ask: &RequestContext) -> Result<Draft, PageError> {
     let sites = match &saved {
         Some(plan) => [plan.site.clone(), plan.other_site.clone()],
         None => [
-            ask.fields.text_or("site", &vault.region),
+            ask.fields.text_or(
+                "site",
+                if vault.region.is_empty() {
+                    &ask.frame.cluster
+                } else {
+                    &vault.region
+                },
+            ),
             ask.fields.text_or(
                 "other_site",
                 other_sites(&vault).first().map_or("", |site| site.as_str()),
@@ -276,8 +283,12 @@ fn rare_settings(file: &PlanFile, choices: &Choices) -> Vec<Select> {
         select("Application-consistent points every", "application_every", "Never").spans(&["1h", "4h", "12h", "24h"]),
         select("RPO goal", "rpo", "Twice the interval").spans(&["2m", "5m", "15m", "1h", "4h"]),
         select("RTO goal", "rto", "15 minutes (default)").spans(&["5m", "30m", "1h", "4h"]),
-        select("Fencing of a lost site", "fence", "A person confirms it")
-            .options(choices.hooks().into_iter().map(|hook| (hook, format!("Hook {hook}")))),
+        select("Fencing of a lost site", "fence", "A person confirms it").options(
+            choices
+                .hooks()
+                .into_iter()
+                .map(|(hook, label)| (hook, format!("Hook {label}"))),
+        ),
         select(
             "After a boot, wait for a silent site",
             "start_after",

@@ -29,9 +29,17 @@ pub(super) struct Choices {
 }
 
 impl Choices {
-    /// The hooks of both sites.
-    pub(super) fn hooks(&self) -> BTreeSet<&String> {
-        self.offered.iter().flatten().flat_map(|site| &site.hooks).collect()
+    /// The hooks of both sites, each with its label. A failback needs a hook at the other site, too.
+    pub(super) fn hooks(&self) -> Vec<(&String, String)> {
+        let names = BTreeSet::from_iter(self.offered.iter().flatten().flat_map(|site| &site.hooks));
+        let label = |name: &String| {
+            let mut sites = self.sites.iter().zip(&self.offered);
+            match sites.find(|(_, offered)| offered.as_ref().is_some_and(|offered| !offered.hooks.contains(name))) {
+                Some((site, _)) => format!("{name} (missing at site {site})"),
+                None => name.clone(),
+            }
+        };
+        names.into_iter().map(|name| (name, label(name))).collect()
     }
 }
 
@@ -124,7 +132,7 @@ impl StepForm {
             has_replica: flag(step, "replica"),
             is_together: flag(step, "together"),
             checks: ChecksPicker::new(field(index, "checks"), &list(step, "checks")),
-            hook: (!hooks.is_empty()).then(|| select("Hook", "hook").option("", "Choose one").names(hooks)),
+            hook: (!hooks.is_empty()).then(|| select("Hook", "hook").option("", "Choose one").options(hooks)),
             hook_name: text(step, "hook"),
             is_repeatable: flag(step, "repeatable"),
             instruction: text(step, "manual"),

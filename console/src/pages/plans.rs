@@ -49,16 +49,40 @@ impl Page {
         self.plan.role() == Some(PlanRole::Primary)
     }
 
-    /// Whether a standby has ever reported on this plan.
     fn is_paired(&self) -> bool {
-        let is_report = |condition: &v1::RecoveryCondition| {
-            condition.kind() == Some(PlanConditionKind::Start) && !condition.evidence_at.is_empty()
-        };
-        !self.is_primary() || self.plan.conditions.iter().any(is_report)
+        is_paired(&self.plan)
+    }
+
+    /// The standby's test failovers are unknown here. So the next steps end with the first change after the pairing.
+    fn is_new(&self) -> bool {
+        self.is_primary() && self.plan.drill_passed_at.is_empty() && (!self.is_paired() || self.plan.version == 1)
+    }
+
+    fn has_failed_drill(&self) -> bool {
+        self.plan
+            .drill
+            .as_ref()
+            .is_some_and(|drill| drill.state() == Some(RunState::Failed))
     }
 
     fn edit_url(&self) -> String {
         url("/plan/edit", &[("vault", &self.plan.vault)])
+    }
+}
+
+/// Whether a standby has ever reported on this plan.
+fn is_paired(plan: &v1::RecoveryPlan) -> bool {
+    let is_report = |condition: &v1::RecoveryCondition| {
+        condition.kind() == Some(PlanConditionKind::Start) && !condition.evidence_at.is_empty()
+    };
+    plan.role() != Some(PlanRole::Primary) || plan.conditions.iter().any(is_report)
+}
+
+/// The label of a plan's state, with its icon and tone. The cluster also calls a plan for a bare host ready.
+fn readiness(plan: &v1::RecoveryPlan) -> (&str, (&'static str, &'static str)) {
+    match plan.state() {
+        Some(PlanState::Ready) if !is_paired(plan) => ("replicated, but no standby has checked it", ("late", "warn")),
+        state => (&plan.state, plan_sign(state)),
     }
 }
 

@@ -8,7 +8,7 @@ use super::first_steps;
 use super::policy_form::{self, PolicyForm, drills_of};
 use crate::ask::RequestContext;
 use crate::clock::Clock;
-use crate::frame::{Frame, Section};
+use crate::frame::{FormProblem, Frame, Section};
 use crate::labels::{count, many, url};
 use crate::pickers::{RetentionPicker, vault_names};
 use crate::reply::{PageError, Reply, page};
@@ -292,6 +292,10 @@ async fn saved(mut ask: RequestContext, answer: Result<v1::Policy, PageError>) -
                 ask.frame.guide = Some(first_steps::read(&ask).await?);
             }
             draw(ask, Some(wrong)).await
+        }
+        Err(error @ PageError::NeedsApproval(_)) => {
+            ask.frame.problem = FormProblem::of(&error);
+            draw(ask, None).await
         }
         Err(trouble) => Err(trouble),
     }

@@ -167,6 +167,12 @@ pub(crate) async fn add(mut ask: RequestContext) -> Result<Reply, PageError> {
         overwrite_any: false,
     });
     let (quota, rule) = (QuotaPicker::read(&ask.fields)?, form.rule(&ask)?);
+    if quota > 0 && !form.labels.is_empty() {
+        return Err(PageError::invalid(
+            "a quota covers the whole vault, and this tenant shares its vault",
+            "leave the quota empty, or give the tenant a vault of its own",
+        ));
+    }
     let grant = (!form.group.is_empty()).then(|| v1::GroupGrant {
         group: form.group,
         role: form.role.clone(),
@@ -272,8 +278,15 @@ mod tests {
     #[tokio::test]
     async fn a_tenant_gets_a_quota_a_rule_and_a_limited_token() {
         let cluster = cluster();
-        let form = "name=shop&vault=main&labels=team=shop&quota=2&quota_unit=TiB&pattern=shop-*&policy=nightly";
-        html(add(cluster.ask(&format!("{KEY}&{form}"))).await);
+        let form = "name=shop&vault=main&pattern=shop-*&policy=nightly";
+        let (labels, quota) = ("labels=team=shop", "quota=2&quota_unit=TiB");
+        assert!(
+            add(cluster.ask(&format!("{KEY}&{form}&{labels}&{quota}")))
+                .await
+                .is_err()
+        );
+        html(add(cluster.ask(&format!("{KEY}&{form}&{labels}"))).await);
+        html(add(cluster.ask(&format!("{KEY}&{form}&{quota}"))).await);
         assert_eq!(cluster.asked::<v1::SetQuotaRequest>("SetQuota")[0].bytes, 2 << 40);
         let rule = cluster
             .asked::<v1::AddRuleRequest>("AddRule")

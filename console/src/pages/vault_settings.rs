@@ -3,6 +3,7 @@
 use askama::Template;
 use tresor_proto::v1;
 use tresor_vocabulary::human;
+use tresor_vocabulary::key_manager::is_standby_slot;
 use tresor_vocabulary::values::{SlotKind, StoreState};
 
 use super::confirmation::Confirmation;
@@ -150,10 +151,16 @@ impl Page {
     }
 }
 
-fn holder(slot: &v1::KeySlot) -> &str {
+fn holder<'s>(vault: &v1::Vault, slot: &'s v1::KeySlot) -> &'s str {
+    let is_own = vault
+        .keys
+        .iter()
+        .flat_map(|keys| &keys.access)
+        .any(|access| access.slot == slot.slot);
     match slot.kind() {
         Some(SlotKind::Manager) => &slot.key_manager,
-        Some(SlotKind::File) if !slot.secret_id.is_empty() => "the cluster",
+        Some(SlotKind::File) if is_own => "this cluster",
+        Some(SlotKind::File) if is_standby_slot(&slot.slot) => "the other site",
         Some(SlotKind::File) => "a key file",
         _ => &slot.kind,
     }

@@ -44,7 +44,10 @@ fn cost(vault: &v1::Vault) -> String {
 
 pub(crate) async fn show_new(ask: RequestContext) -> Result<Reply, PageError> {
     let vault = fetch_vault(&ask).await?;
-    let store = StorePicker::read(&ask.fields, "", &connections::all(&ask).await);
+    let mut store = StorePicker::read(&ask.fields, "", &connections::all(&ask).await);
+    if !ask.fields.has("kind") && !ask.fields.has("url") {
+        store = store.apart_from(&vault.url);
+    }
     let (site, is_synchronous) = (ask.text("region"), ask.fields.is("direct", "1"));
     let add = CommandLine::new("tresor vault store add")
         .argument(&vault.name)

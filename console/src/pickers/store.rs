@@ -132,6 +132,12 @@ impl BucketForm {
         if self.parts().1.is_empty() {
             return Err(PageError::invalid("the bucket's name is missing", ""));
         }
+        if self.settings.endpoint.starts_with("http://") && !self.settings.allow_http {
+            return Err(PageError::invalid(
+                "the endpoint has no TLS",
+                "use https://, or select “Allow an endpoint without TLS”",
+            ));
+        }
         Ok(v1::SetConnectionRequest {
             idempotency_key: key_for(key, &self.field("connection")),
             settings: Some(self.settings.clone()),
@@ -216,6 +222,19 @@ impl StorePicker {
             directory: fields.text(&name("directory")),
             typed_url: fields.text(&name("url")),
         }
+    }
+
+    /// The form of a replica starts with a bucket that does not hold `main_store`.
+    pub(crate) fn apart_from(mut self, main_store: &str) -> Self {
+        match self
+            .connections
+            .iter()
+            .find(|bucket| !main_store.starts_with(&format!("{bucket}/")))
+        {
+            Some(bucket) => self.connection = bucket.clone(),
+            None => self.kind = PROVIDERS[0].0.to_owned(),
+        }
+        self
     }
 
     fn kinds(&self) -> Select {

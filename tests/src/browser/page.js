@@ -48,6 +48,9 @@
   async faults() {
     const rules = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice"];
     const found = await axe.run(document, { runOnly: rules, resultTypes: ["violations"] });
-    return found.violations.flatMap((fault) => fault.nodes.map((node) => `${fault.id}: ${node.failureSummary} ${node.html}`));
+    // The script and the links find their targets by id.
+    const ids = [...document.querySelectorAll("[id]")].map((one) => one.id);
+    const twice = ids.filter((id, index) => ids.indexOf(id) !== index).map((id) => `two elements have the id ${id}`);
+    return found.violations.flatMap((fault) => fault.nodes.map((node) => `${fault.id}: ${node.failureSummary} ${node.html}`)).concat(twice);
   },
 })

@@ -178,3 +178,19 @@ async fn continuing_names_the_step_that_the_page_showed() {
     let cluster = cluster.refuses("ContinueRecoveryRun", Kind::Fenced, "the run has gone on");
     assert!(resume(cluster.ask(FORM)).await.is_err());
 }
+
+#[test]
+fn a_plan_that_no_standby_has_checked_is_not_shown_as_ready() {
+    let mut plan = v1::RecoveryPlan {
+        role: PlanRole::Primary.into(),
+        state: PlanState::Ready.into(),
+        ..Default::default()
+    };
+    assert!(listed(vec![plan.clone()]).contains("no standby has checked it"));
+    plan.conditions.push(v1::RecoveryCondition {
+        kind: PlanConditionKind::Start.into(),
+        evidence_at: String::from("2026-12-21T01:31:00Z"),
+        ..Default::default()
+    });
+    assert_eq!(readiness(&plan).0, "ready");
+}

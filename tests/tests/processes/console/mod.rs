@@ -70,6 +70,8 @@ fn routes() -> Vec<[&'static str; 3]> {
     let table = include_str!("../../../../console/src/routes.rs").lines();
     let rows = table.filter_map(|line| line.trim().strip_prefix("route!("));
     let routes: Vec<_> = rows
+        // These belong to the definition of the macro.
+        .filter(|row| !row.starts_with('@'))
         .map(|row| {
             let mut words = row.split(' ').map(|word| word.trim_matches('"'));
             [(); 3].map(|()| words.next().unwrap())

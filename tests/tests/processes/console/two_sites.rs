@@ -119,6 +119,7 @@ fn back_up(user: &mut User) {
 fn finish_the_checklist(user: &mut User) {
     user.browser.click("Overview");
     user.browser.reads("1 VM without protection");
+    user.browser.reads_within(SLOW, "All 2 items are safe");
     user.inspect("overview");
     user.browser.click("Add a channel…");
     user.browser.fill("Name", "on-call");
@@ -129,7 +130,6 @@ fn finish_the_checklist(user: &mut User) {
     user.browser.click("Send a test");
     user.browser.reads("The receiver accepted the test message");
     user.browser.click("Overview");
-    user.browser.reads_within(SLOW, "All 2 items are safe");
     user.browser.click("Run a drill…");
     user.browser.choose("VM", "db");
     user.inspect("first-drill");
@@ -144,6 +144,8 @@ fn finish_the_checklist(user: &mut User) {
     user.inspect("vault");
     user.browser.click("Settings");
     user.browser.reads("Settings of shop");
+    user.browser.click("Add a key manager");
+    user.browser.reads("No key manager is installed");
     user.inspect("vault-settings");
 }
 
