@@ -162,7 +162,7 @@ impl<'s> SiteView<'s> {
                 None => "tresor vault export-key VAULT FILE",
             };
             warnings.push(format!(
-                "the standby site has no key slot of its own, so a key rotation here would lock it out; run `{cure}`, and import that key there"
+                "the standby site has no key slot of its own, so a key rotation here would lock it out. Give it a pairing code from the console, or run `{cure}` and import that key there"
             ));
         }
         let outside = state.items_of(self.vault).filter(|id| {

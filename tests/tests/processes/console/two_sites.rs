@@ -248,6 +248,7 @@ fn long_a_real_guest_is_protected_and_fails_over_by_clicks() {
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 
     a.browser.click("Sign out");
+    a.browser.reads("Token");
     a.browser.open(link_a);
     a.browser.click("Sign in");
     a.browser.reads("link was used before");
