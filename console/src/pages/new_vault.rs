@@ -64,13 +64,7 @@ impl VaultForm {
     fn check(&self) -> Result<(), PageError> {
         if self.is_geo_redundant && (self.site.is_empty() || self.other_site.is_empty() || self.site == self.other_site)
         {
-            return Err(PageError::invalid("the two sites need two different names", ""));
-        }
-        if self.is_geo_redundant && self.store.url(&self.name) == self.replica.url(&self.name) {
-            return Err(PageError::invalid(
-                "both sites have the same store",
-                "choose a store at the other site",
-            ));
+            return Err(PageError::invalid("each of the two sites needs a name of its own", ""));
         }
         // ◆ A bucket's name has one connection. With two endpoints, both stores would end up at the second one.
         let covers = |one: &StorePicker, other: &StorePicker| {
@@ -81,6 +75,12 @@ impl VaultForm {
             return Err(PageError::invalid(
                 "both sites have a bucket of the same name",
                 "give the bucket at the other site another name",
+            ));
+        }
+        if self.is_geo_redundant && self.store.url(&self.name) == self.replica.url(&self.name) {
+            return Err(PageError::invalid(
+                "both sites have the same store",
+                "choose a store at the other site",
             ));
         }
         if self.locks.is_on() && self.locked_urls().is_empty() {

@@ -3,6 +3,7 @@
 use askama::Template;
 use futures::try_join;
 use tresor_proto::v1;
+use tresor_vocabulary::glob::fits;
 
 use crate::ask::RequestContext;
 use crate::command_line::CommandLine;
@@ -109,8 +110,32 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     })
 }
 
+/// The first matching rule wins. So a rule behind a wider one would never match, and its VMs would go elsewhere.
+pub(super) fn check_order(rule: &v1::Rule, earlier: &[v1::Rule]) -> Result<(), PageError> {
+    let is_wider = |known: &&v1::Rule| {
+        let has_metadata = |(key, value)| rule.metadata.get(key) == Some(value);
+        known.provider == rule.provider
+            && (known.host.is_empty() || known.host == rule.host)
+            && known.metadata.iter().all(has_metadata)
+            && fits(&known.pattern, &rule.pattern)
+    };
+    match earlier
+        .iter()
+        .take_while(|known| known.name != rule.name)
+        .find(is_wider)
+    {
+        Some(wider) => Err(PageError::invalid(
+            format!("rule {} comes first, and would take these VMs", wider.name),
+            "remove that rule under Items, Rules, and add it again afterwards",
+        )),
+        None => Ok(()),
+    }
+}
+
 pub(crate) async fn add(ask: RequestContext) -> Result<Reply, PageError> {
-    let (idempotency_key, rule) = (ask.key()?, Some(read_whole(&ask)?));
+    let (idempotency_key, rule) = (ask.key()?, read_whole(&ask)?);
+    check_order(&rule, &ask.api.list_rules(v1::ListRulesRequest {}).await?.rules)?;
+    let rule = Some(rule);
     ask.api.add_rule(v1::AddRuleRequest { idempotency_key, rule }).await?;
     Ok(Reply::Go(String::from("/rules")))
 }

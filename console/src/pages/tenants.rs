@@ -2,7 +2,6 @@
 
 use askama::Template;
 use tresor_proto::v1;
-use tresor_vocabulary::glob::fits;
 use tresor_vocabulary::values::Role;
 
 use super::tokens;
@@ -129,20 +128,6 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     draw(ask, String::new()).await
 }
 
-/// The first matching rule wins. So an earlier, wider rule would give the tenant's VMs to somebody else.
-fn check_rule(rule: &v1::Rule, earlier: &[v1::Rule]) -> Result<(), PageError> {
-    let is_wider = |known: &&v1::Rule| {
-        known.provider.is_empty() && known.metadata.is_empty() && fits(&known.pattern, &rule.pattern)
-    };
-    match earlier.iter().take_while(|known| *known != rule).find(is_wider) {
-        Some(wider) => Err(PageError::invalid(
-            format!("rule {} comes first, and would take these VMs", wider.name),
-            "remove that rule under Items, Rules, and add it again after this tenant",
-        )),
-        None => Ok(()),
-    }
-}
-
 /// A group has one grant, and a new one would replace it.
 fn check_group(grant: &v1::GroupGrant, known: &[v1::GroupGrant]) -> Result<(), PageError> {
     match known.iter().find(|known| known.group == grant.group && *known != grant) {
@@ -180,7 +165,8 @@ pub(crate) async fn add(mut ask: RequestContext) -> Result<Reply, PageError> {
     });
     tokens::check_scopes(&ask).await?;
     let rules = ask.api.list_rules(v1::ListRulesRequest {}).await?.rules;
-    rule.iter().try_for_each(|rule| check_rule(rule, &rules))?;
+    rule.iter()
+        .try_for_each(|rule| super::rules::check_order(rule, &rules))?;
     if let Some(grant) = &grant {
         check_group(grant, &ask.api.get_sign_in(v1::GetSignInRequest {}).await?.groups)?;
     }

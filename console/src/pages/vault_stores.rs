@@ -46,7 +46,7 @@ pub(crate) async fn show_new(ask: RequestContext) -> Result<Reply, PageError> {
     let vault = fetch_vault(&ask).await?;
     let mut store = StorePicker::read(&ask.fields, "", &connections::all(&ask).await);
     if !ask.fields.has("kind") && !ask.fields.has("url") {
-        store = store.apart_from(&vault.url);
+        store = store.apart_from(&vault);
     }
     let (site, is_synchronous) = (ask.text("region"), ask.fields.is("direct", "1"));
     let add = CommandLine::new("tresor vault store add")

@@ -152,7 +152,7 @@ impl BucketForm {
     pub(crate) async fn connect(&self, api: &Api, key: &Bytes) -> Result<(), PageError> {
         match (self.is_in_use, self.is_changed) {
             (true, true) => Err(PageError::invalid(
-                format!("{} is connected with other settings, and stores use it", self.url()),
+                "this bucket is connected with other settings, and stores use it",
                 "choose it as a connected bucket, or edit it under Vaults, Store connections",
             )),
             (true, false) => Ok(()),
@@ -224,13 +224,11 @@ impl StorePicker {
         }
     }
 
-    /// The form of a replica starts with a bucket that does not hold `main_store`.
-    pub(crate) fn apart_from(mut self, main_store: &str) -> Self {
-        match self
-            .connections
-            .iter()
-            .find(|bucket| !main_store.starts_with(&format!("{bucket}/")))
-        {
+    /// The form of a replica starts with a bucket that holds no store of the vault.
+    pub(crate) fn apart_from(mut self, vault: &v1::Vault) -> Self {
+        let stores = || vault.stores.iter().map(|store| &store.url).chain([&vault.url]);
+        let is_unused = |bucket: &&String| stores().all(|store| !store.starts_with(&format!("{bucket}/")));
+        match self.connections.iter().find(is_unused) {
             Some(bucket) => self.connection = bucket.clone(),
             None => self.kind = PROVIDERS[0].0.to_owned(),
         }

@@ -33,7 +33,7 @@ pub enum ProtectionStatus {
     /// The VM was never protected or unprotected.
     New,
     Protected(ItemId),
-    /// A user has unprotected the VM.
+    /// A user has unprotected the VM, or it has failed over to another site.
     Unprotected,
 }
 
@@ -42,7 +42,14 @@ impl ProtectionStatus {
         if let Some(item) = state.protected_machine(machine) {
             return Self::Protected(item);
         }
-        let mut is_left = state.declined().contains(&machine);
+        // After a failover, the old copy of a plan's VM remains until its host is fenced. A failback needs that VM for its own item.
+        let is_standby_item = |id: ItemId| {
+            state
+                .items()
+                .get(&id)
+                .is_some_and(|item| state.is_standby(item.spec.vault))
+        };
+        let mut is_left = state.declined().contains(&machine) || state.items_of_machine(machine).any(is_standby_item);
         let is_restored = restored_from(state, machine, seen).is_some();
         for id in state
             .items_named(&seen.name)

@@ -262,7 +262,11 @@ impl SiteView<'_> {
         recent
             .filter_map(|((task, _), last)| {
                 let why = self.failure(last.job)?;
-                Some(format!("job {} ({}) has failed: {why}", last.job, task.word()))
+                Some(format!(
+                    "job {} ({}) has failed: {why}",
+                    last.job,
+                    super::runs::task_name(*task)
+                ))
             })
             .collect()
     }

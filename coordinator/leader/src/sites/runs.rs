@@ -4,7 +4,7 @@ use tresor_coordinator_state::command::{Command, Work};
 use tresor_coordinator_state::rows::JobState;
 use tresor_coordinator_state::site::{Progress, Run, RunKind, SiteChange, StepEvent, StepSlot};
 use tresor_proto::drill::DrillResult;
-use tresor_proto::site::UNCONFIRMED;
+use tresor_proto::site::{SiteTask, UNCONFIRMED};
 use tresor_proto::stored_texts;
 use tresor_vocabulary::ids::JobId;
 use tresor_vocabulary::values::FailureCause;
@@ -21,6 +21,14 @@ pub(super) enum Pending {
 
 pub(super) fn wait_for(is_done: bool, what: &str) -> Result<(), Pending> {
     is_done.then_some(()).ok_or_else(|| Pending::Waits(what.to_owned()))
+}
+
+/// A task's name in a sentence for users.
+pub(super) fn task_name(task: SiteTask) -> &'static str {
+    match task {
+        SiteTask::Claim => "take-over",
+        task => task.word(),
+    }
 }
 
 impl SiteView<'_> {
@@ -110,6 +118,11 @@ impl SiteView<'_> {
                     ));
                 }
                 continue;
+            };
+            // The log keeps the key, and people read this name.
+            let key = match &work {
+                Work::Site(job) if job.task == SiteTask::Claim => task_name(job.task).to_owned(),
+                _ => key,
             };
             let drill = match &work {
                 Work::Drill(drill) => self.state.item_drills(drill.item).and_then(|row| row.of_job(id)),

@@ -437,6 +437,41 @@ fn standby() -> Lead {
     lead
 }
 
+#[test]
+fn a_vm_that_has_failed_over_is_not_new_for_the_rules_of_its_old_site() {
+    use crate::rules::ProtectionStatus;
+    let mut lead = Lead::new();
+    lead.story.makes_vault(SHOP, "shop", lead.story.worker);
+    lead.protect(SHOP, 1, &plan(5 * MINUTE, true));
+    let mut record: Record = lead.story.state.site_record(SHOP).unwrap();
+    (record.stamp.term, record.primary) = (record.stamp.term + 1, String::from("b"));
+    let read = SiteResult {
+        record: Some(record),
+        ..SiteResult::default()
+    };
+    lead.pass(SECOND);
+    let (job, worker) = open(&lead, SiteTask::Read).unwrap();
+    lead.story.ends_well(job, worker, Outcome::Site(Box::new(read), None));
+
+    let state = &lead.story.state;
+    assert!(state.is_standby(SHOP));
+    let machine = state
+        .machines()
+        .get(&item_id("vm-0", SHOP))
+        .unwrap()
+        .spec
+        .at
+        .id()
+        .unwrap();
+    let status = ProtectionStatus::of(
+        state,
+        machine,
+        &reported(String::from("vm-0")),
+        state.workers().get(&worker).unwrap(),
+    );
+    assert_eq!(status, ProtectionStatus::Unprotected);
+}
+
 const SHOP: VaultId = VaultId([2; 16]);
 
 fn open(lead: &Lead, task: SiteTask) -> Option<(JobId, WorkerId)> {
