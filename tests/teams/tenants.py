@@ -16,7 +16,7 @@ CONSOLE = "http://127.0.0.1:7424"
 OPEN = """WhoAmI StartSession EndSession BeginSignIn FinishSignIn GetStatus Explain ListVaults GetVault ListPolicies GetPolicy PreviewPolicy
 ListWorkers ListItems GetItem ListPoints GetPoint HoldPoint ReleasePoint UndeletePoint StartBackup StartRestore PlanRestore OpenFiles
 StartVerify StartDrill ListJobs GetJob GetJobLog WatchJob CancelJob RetryJob VerifyStore ListMachines ProtectItem UpdateItem
-ListChannels AddChannel RemoveChannel TestChannel DiffPoints GetVaultGrowth""".split()
+ListChannels AddChannel RemoveChannel TestChannel DiffPoints GetVaultGrowth CreateSignInLink""".split()
 
 
 def fetch(path, *options):
