@@ -22,7 +22,7 @@ mod warnings;
 use std::collections::BTreeMap;
 
 use tresor_coordinator_state::State;
-use tresor_coordinator_state::command::{Command, JobSpec, Work};
+use tresor_coordinator_state::command::{Command, Failure, JobSpec, Work};
 use tresor_coordinator_state::entry::Time;
 use tresor_coordinator_state::rows::{VaultState, Worker};
 use tresor_coordinator_state::site::{Action, Plan, Run, Site, SiteChange, SiteEvidence, SiteTask, StepSlot};
@@ -310,13 +310,13 @@ impl<'s> SiteView<'s> {
 
     /// Why a job's last attempt failed.
     fn failure(self, id: tresor_vocabulary::ids::JobId) -> Option<&'s str> {
+        Some(&self.last_failure(id)?.message)
+    }
+
+    /// The job's own failure, or else that of its last attempt.
+    fn last_failure(self, id: tresor_vocabulary::ids::JobId) -> Option<&'s Failure> {
         let job = self.state.jobs().get(&id)?;
-        Some(
-            &job.failure
-                .as_ref()
-                .or_else(|| job.attempts.last()?.failure.as_ref())?
-                .message,
-        )
+        job.failure.as_ref().or_else(|| job.attempts.last()?.failure.as_ref())
     }
 
     fn is_recorded(self) -> bool {

@@ -90,7 +90,7 @@ impl<'s> SiteView<'s> {
         let Some(last) = self.site.jobs.get(&job.slot()) else {
             return true;
         };
-        let failure = self.state.jobs().get(&last.job).and_then(|job| job.failure.as_ref());
+        let failure = self.last_failure(last.job);
         let is_denied = failure.is_some_and(|failure| failure.kind == Kind::Denied);
         let is_passing = failure.is_some_and(|failure| failure.kind == Kind::Retry);
         let pause = match self.failure(last.job) {

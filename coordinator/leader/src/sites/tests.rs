@@ -472,6 +472,27 @@ fn a_vm_that_has_failed_over_is_not_new_for_the_rules_of_its_old_site() {
     assert_eq!(status, ProtectionStatus::Unprotected);
 }
 
+#[test]
+fn a_save_of_old_disks_is_soon_repeated_only_after_a_passing_failure() {
+    for (kind, is_due) in [(Kind::Retry, true), (Kind::Invalid, false)] {
+        let mut lead = Lead::new();
+        lead.story.makes_vault(SHOP, "shop", lead.story.worker);
+        lead.protect(SHOP, 1, &plan(5 * MINUTE, true));
+        lead.pass(SECOND);
+        let host = lead.story.state.workers().get(&lead.story.worker).unwrap().name.clone();
+        let save = lead
+            .view(SHOP)
+            .job_for(SiteOperation::Save, &host, vec![(item_id("vm-0", SHOP), None)]);
+        let queue = lead.view(SHOP).queue(Work::Site(save.clone()), None);
+        lead.story.does(queue);
+        let (job, worker) = open(&lead, SiteTask::Save).unwrap();
+        lead.story
+            .ends_badly(job, worker, kind, "a catalogue is newer than this lease");
+        lead.pass(7 * lead.view(SHOP).beat());
+        assert_eq!(lead.view(SHOP).is_due(&save, 0), is_due, "{kind:?}");
+    }
+}
+
 const SHOP: VaultId = VaultId([2; 16]);
 
 fn open(lead: &Lead, task: SiteTask) -> Option<(JobId, WorkerId)> {
