@@ -347,7 +347,9 @@ impl Browser {
         let window = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": is_phone });
         self.call("Emulation.setDeviceMetricsOverride", window);
         let scheme = if look == Look::Dark { "dark" } else { "light" };
-        let media = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
+        // A smooth scroll would move a button between finding it and clicking on it.
+        let motion = json!({ "name": "prefers-reduced-motion", "value": "reduce" });
+        let media = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }, motion] });
         self.call("Emulation.setEmulatedMedia", media);
     }
 
