@@ -73,6 +73,7 @@ pub async fn report_scans(
 ) {
     let (hypervisor, bitmaps) = (config.hypervisor.as_ref(), config.host.bitmaps);
     let (mut known, mut in_images) = (BTreeMap::new(), BTreeMap::new());
+    let mut listing = host_inventory::HostListing::default();
     loop {
         let (begun, defined_at) = (Instant::now(), hypervisor.definitions_changed_at());
         let mut waited = Duration::ZERO;
@@ -84,7 +85,10 @@ pub async fn report_scans(
             Ok(()) => {
                 scanned(Ok(known.values().map(|seen| word(&seen.state)).collect()));
                 let machines: Vec<DiscoveredVm> = known.values().cloned().collect();
-                let inventory = host_inventory::collect(hypervisor, &hook_folder, &machines).await;
+                let listed_at = Instant::now();
+                let inventory = listing.inventory(hypervisor, &hook_folder, &machines).await;
+                // Only the cost of the scan lengthens the pauses below.
+                waited += listed_at.elapsed();
                 match coordinator.report_host(life, &machines, drill_memory, inventory).await {
                     Ok(useless) => {
                         for (machine, item) in useless {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tresor_proto::v1;
 use tresor_vocabulary::trusted_program;
 use tresor_worker_lease::port::machine::DiscoveredVm;
@@ -16,21 +17,48 @@ use super::xml::Element;
 
 /// The report of the VMs waits for the inventory, so a hung storage pool may delay it only this long.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// A little shorter than the pause between regular scans, so that each of those lists anew.
+const LIST_PAUSE: Duration = Duration::from_secs(25);
 /// Marks the directories that failovers create.
 const FAILOVER_MARK: &str = ".tresor-";
 
-/// `None` if libvirt does not answer in time.
-pub(super) async fn collect(
-    hypervisor: &dyn Hypervisor,
-    hooks: &Path,
-    machines: &[DiscoveredVm],
-) -> Option<v1::HostInventory> {
-    let listing = async { (hypervisor.networks().await, hypervisor.pools().await) };
-    let (mut networks, pools) = tokio::time::timeout(TIMEOUT, listing).await.ok()?;
-    networks.retain(|network| !network.is_interface || may_be_bridge(&network.name));
-    let mut inventory = inventory(&networks, &pools.unwrap_or_default(), machines);
-    inventory.offered.get_or_insert_default().hooks = trusted_program::names(hooks);
-    Some(inventory)
+/// The networks and pools of this host. Each listing starts several processes, so the reports of a busy host share one.
+#[derive(Default)]
+pub(super) struct HostListing {
+    tried_at: Option<Instant>,
+    /// `None` until libvirt has answered in time.
+    found: Option<(Vec<Network>, Vec<Pool>)>,
+}
+
+impl HostListing {
+    /// Runs `list` unless the last try is recent. After a timeout, the earlier result stays.
+    async fn refresh(&mut self, list: impl Future<Output = (Vec<Network>, Vec<Pool>)>) {
+        if self.tried_at.is_some_and(|at| at.elapsed() < LIST_PAUSE) {
+            return;
+        }
+        self.tried_at = Some(Instant::now());
+        if let Ok(found) = tokio::time::timeout(TIMEOUT, list).await {
+            self.found = Some(found);
+        }
+    }
+
+    pub(super) async fn inventory(
+        &mut self,
+        hypervisor: &dyn Hypervisor,
+        hooks: &Path,
+        machines: &[DiscoveredVm],
+    ) -> Option<v1::HostInventory> {
+        let list = async {
+            let mut networks = hypervisor.networks().await;
+            networks.retain(|network| !network.is_interface || may_be_bridge(&network.name));
+            (networks, hypervisor.pools().await.unwrap_or_default())
+        };
+        self.refresh(list).await;
+        let (networks, pools) = self.found.as_ref()?;
+        let mut inventory = inventory(networks, pools, machines);
+        inventory.offered.get_or_insert_default().hooks = trusted_program::names(hooks);
+        Some(inventory)
+    }
 }
 
 /// An Open vSwitch bridge has no type of its own in `/sys`, so this only rules interfaces out.
@@ -174,6 +202,25 @@ mod tests {
             restored_from: None,
             networks: networks_of(&parsed(cards)),
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn frequent_reports_share_one_listing_and_a_hung_one_keeps_the_last() {
+        let (mut listing, calls) = (HostListing::default(), std::cell::Cell::new(0));
+        let list = || async {
+            calls.set(calls.get() + 1);
+            (Vec::new(), Vec::new())
+        };
+        for _ in 0..3 {
+            listing.refresh(list()).await;
+        }
+        assert_eq!(calls.get(), 1);
+        tokio::time::advance(LIST_PAUSE).await;
+        listing.refresh(std::future::pending()).await;
+        assert!(listing.found.is_some());
+        tokio::time::advance(LIST_PAUSE).await;
+        listing.refresh(list()).await;
+        assert_eq!(calls.get(), 2);
     }
 
     #[test]
