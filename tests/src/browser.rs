@@ -232,7 +232,12 @@ impl Browser {
     pub fn open(&mut self, address: &str) {
         let answer = self.call("Page.navigate", json!({ "url": address }));
         assert!(answer["errorText"].is_null(), "{address}: {answer}");
-        self.until(address, |browser| {
+        self.loaded(address);
+    }
+
+    /// A page shows its text before it has its styles.
+    fn loaded(&mut self, what: &str) {
+        self.until(what, |browser| {
             let state = browser.try_eval("document.readyState")?;
             (state == "complete").then_some(())
         });
@@ -355,6 +360,7 @@ impl Browser {
 
     /// What keeps somebody from using the page: with a screen reader, by keyboard, or with weak eyes.
     pub fn faults(&mut self) -> Vec<String> {
+        self.loaded("the whole page");
         let code = format!("{}\n;({HELPERS}).faults()", accessibility_rules());
         let found = self.eval(&code);
         found

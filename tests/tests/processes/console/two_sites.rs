@@ -181,7 +181,7 @@ fn become_standby(user: &mut User, code: &str) {
         user.browser.click("Store connections");
         fill_bucket(&mut user.browser, site);
         user.browser.click("Test and save");
-        user.browser.reads("Edit…");
+        user.browser.reads(&format!("s3://site-{site}"));
     }
     user.inspect("connections");
     user.browser.click("Recovery");
