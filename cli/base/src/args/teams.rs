@@ -41,8 +41,8 @@ impl ScopeArgs {
 pub enum SignInVerb {
     /// Prints a link that signs a browser in with your rights. It works once within ten minutes
     Link {
-        /// The console's address, such as https://backup.example.org:7424
         #[arg(value_name = "URL")]
+        #[arg(help = "The console's address, such as https://backup.example.org:7424")]
         console: String,
     },
     /// Sets the OpenID provider; everybody who has signed in must sign in again
