@@ -606,6 +606,25 @@ fn a_takeover_resyncs_a_replica_that_shares_the_damage_of_a_small_object() {
 
 #[test]
 #[ignore = "long tier"]
+fn long_a_new_replica_gets_a_point_whose_lost_data_were_stored_again() {
+    let story = Story::new(Stores::Only, 2);
+    let older_points = story.listed_points("main");
+    story.play(Cell {
+        mishap: Mishap::In(Object::RepackedPack, Fault::Loss),
+        stores: Stores::Only,
+        finder: Finder::Nobody,
+        follower: Follower::StoreReplacement,
+        format: 2,
+    });
+    // The cure has backed up the disk of `other` again, which had not changed since its last point.
+    let replica = story.site.url("c");
+    let mut of_other = older_points.iter().filter(|point| point["item"] == "other");
+    let restore = |point: &Value| story.restore_alone(&text(&point["point"]), &replica);
+    assert!(of_other.any(|point| restore(point) == Some(noise(11, 4096))));
+}
+
+#[test]
+#[ignore = "long tier"]
 fn long_faults_in_the_only_store() {
     play_suite(Stores::Only);
 }

@@ -37,6 +37,8 @@ use crate::verify::small;
 pub use compare::{MissingObjects, StoreDiff, compare};
 pub use join::{JoinContext, join};
 pub use mend::{mend, mend_object};
+#[doc(hidden)]
+pub use needed::DuplicateSearch;
 pub use needed::NeededPacks;
 pub use same_location::{LocationOverlap, find_place, find_place_of_full};
 pub use seed::{SeedReport, seed};

@@ -58,6 +58,8 @@ pub struct Marker {
     is_torn: bool,
     /// The frame that was last read for a copy. Consecutive chunks mostly share it.
     intact_frame: Option<(PackId, u32)>,
+    /// A live chunk is damaged, and has no intact copy.
+    has_lost_chunk: bool,
 }
 
 /// A leaf or node that is to be read.
@@ -109,7 +111,18 @@ impl Marker {
             forgotten: None,
             is_torn: false,
             intact_frame: None,
+            has_lost_chunk: false,
         }
+    }
+
+    /// Shares a reader's search for duplicates, which reads all index segments. The reader must have the same vault, and no index.
+    pub(crate) fn share_search(&mut self, reader: &VaultReader) {
+        self.reader = reader.another_with_room(0);
+    }
+
+    /// Whether a live point needs a damaged chunk that has no intact copy.
+    pub(crate) fn has_lost_chunk(&self) -> bool {
+        self.has_lost_chunk
     }
 
     /// Marks the live data of an item's points. Pass the newest point first.
@@ -311,6 +324,7 @@ impl Marker {
         }
         let lost: Vec<(ChunkId, Location)> = damaged.iter().map(|(_, lost)| *lost).collect();
         for ((chunk, _), copy) in damaged.into_iter().zip(self.copies(&lost).await?) {
+            self.has_lost_chunk |= copy.is_none();
             if let Some(at) = copy {
                 self.mark(layer, at, false, chunk.grains).doing(|| chunk.name())?;
             }

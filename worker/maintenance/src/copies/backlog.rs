@@ -4,13 +4,15 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use tresor_storage::copy::{CopyOutcome, NeededPacks, Sources};
+use tresor_storage::copy::{CopyOutcome, DuplicateSearch, NeededPacks, Sources};
 use tresor_storage::ids::PackId;
+use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::rule::{Rule, holds};
 use tresor_worker_lease::port::LoggedPoint;
 use tresor_worker_lease::port::store::LeaseBacklogRow;
 use tresor_worker_pipeline::control::manifests::read_logged;
+use tresor_worker_pipeline::control::stores::is_there;
 use tresor_worker_pipeline::error::WorkerError;
 
 use super::{Copier, OBJECTS, PACKS};
@@ -159,8 +161,9 @@ impl Copier<'_> {
     /// Publishes the manifests of points whose packs are already copied.
     pub(super) async fn show(&mut self, points: Vec<LoggedPoint>) -> Result<(), WorkerError> {
         let mut whole = Vec::with_capacity(points.len());
+        let search = DuplicateSearch::new(Arc::clone(&self.there), self.lacking.clone(), &self.engine.spill);
         for logged in points {
-            match !self.lacking.is_empty() && self.needs_lost(&logged).await? {
+            match !self.lacking.is_empty() && self.needs_lost(&logged, &search).await? {
                 true => self.harmed.insert(logged.point),
                 false => whole.push(logged),
             }
@@ -192,8 +195,8 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Whether a point needs a pack that the target lacks and that no store has intact.
-    async fn needs_lost(&self, logged: &LoggedPoint) -> Result<bool, WorkerError> {
+    /// Whether a point needs a pack that the target lacks and that no store has intact, and duplicates do not replace that pack.
+    async fn needs_lost(&self, logged: &LoggedPoint, search: &DuplicateSearch) -> Result<bool, WorkerError> {
         let vault = &self.engine.vault;
         let manifest = match read_logged(vault, logged.item, logged.point, &logged.manifest).await {
             Ok(manifest) => manifest,
@@ -202,10 +205,26 @@ impl Copier<'_> {
             Err(error) => return Err(error.into()),
         };
         match self.needed(vault).by(&manifest).await {
-            Ok(needed) => Ok(needed.iter().any(|pack| self.lacking.contains(pack))),
+            Ok(needed) if !needed.iter().any(|pack| self.lacking.contains(pack)) => Ok(false),
+            Ok(_) => Ok(!Box::pin(self.restores_from_duplicates(&manifest, search)).await?),
             Err(error) if error.is_lost() => Ok(true),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Whether the target alone restores a point whose hints lead into lost packs.
+    ///
+    /// ◆ The point's row does not name the packs of the duplicates. So the target may lack one of them, or be about to delete it.
+    async fn restores_from_duplicates(&self, point: &Manifest, search: &DuplicateSearch) -> Result<bool, WorkerError> {
+        let Some(packs) = search.packs_for(point).await? else {
+            return Ok(false);
+        };
+        for pack in packs {
+            if self.is_explained(pack) || !is_there(self.target(), &names::pack(pack)).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     pub(super) fn needed(&self, vault: &Arc<Vault>) -> NeededPacks {
