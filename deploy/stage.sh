@@ -45,8 +45,9 @@ put 640 "$deploy/etc/config.toml" etc/tresor/config.toml
 put 755 "$deploy/hooks/dns-update" etc/tresor/hooks/dns-update
 put 644 "$deploy/hooks/dns-update.conf" etc/tresor/hooks/dns-update.conf
 for manager in "$deploy"/key-managers/*; do put 755 "$manager" "etc/tresor/key-managers/${manager##*/}"; done
-for provider in example hyperv; do put 755 "$deploy/providers/$provider" "usr/lib/tresor/providers/$provider"; done
+for provider in example hyperv openstack; do put 755 "$deploy/providers/$provider" "usr/lib/tresor/providers/$provider"; done
 put 644 "$deploy/providers/hyperv.ps1" usr/lib/tresor/providers/hyperv.ps1
+for module in "$deploy"/providers/tresor_openstack/*.py; do put 644 "$module" "usr/lib/tresor/providers/tresor_openstack/${module##*/}"; done
 for rules in tresor-lab libvirt-qemu; do put 644 "$deploy/apparmor/$rules" "usr/lib/tresor/apparmor/$rules"; done
 put 644 "$deploy/selinux/tresor.cil" usr/lib/tresor/selinux/tresor.cil
 put 644 "$deploy/systemd/tresor.sysusers" usr/lib/sysusers.d/tresor.conf
