@@ -63,6 +63,7 @@ pub(crate) async fn finish(
             redirect_uri: redirect_uri(host),
             code,
             code_verifier,
+            ..Default::default()
         })
         .await?;
     Ok((made.token, kept.get("to").to_owned()))

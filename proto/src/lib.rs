@@ -35,6 +35,7 @@ pub mod files_ticket;
 pub mod gateway;
 #[doc(hidden)]
 pub mod input_limits;
+mod manager;
 #[doc(hidden)]
 pub mod members;
 pub mod metrics;

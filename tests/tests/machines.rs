@@ -10,6 +10,7 @@ mod excluded;
 mod harm;
 mod hooks;
 mod managed;
+mod manager;
 mod moves;
 mod records;
 mod rollback;

@@ -8,6 +8,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::exclusion::{AllExcluded, DiskNames, DiskPattern};
+use crate::manager::ExpectedDisk;
 
 /// The most detached disks whose consent a record remembers.
 const DETACHED_MAX: usize = 16;
@@ -25,6 +26,17 @@ pub struct DiskRecord {
     pub gone: Vec<RecordedDisk>,
     /// Disks that no point had, and that may return. A failover detaches shared disks until the failback.
     pub detached: Vec<RecordedDisk>,
+    /// Only the record of a VM with a manager's provider has this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub manager: Option<ManagerCheck>,
+}
+
+/// Whether a record was compared with the manager's list of the VM's disks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ManagerCheck {
+    Pending,
+    Done,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +54,12 @@ pub struct RecordedDisk {
     pub size: u64,
     /// No backup of the VM can read it, because it is shared or passed through.
     pub is_unreadable: bool,
+    /// It is unreadable because only the VM's manager lists it, and the host's definition does not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_undefined: bool,
+    /// `PROVIDER:MACHINE` of the item that can protect it in the VM's place.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub machine: String,
     pub consent: Consent,
 }
 
@@ -193,7 +211,47 @@ impl DiskRecord {
             disks,
             gone,
             detached,
+            manager: None,
         })
+    }
+
+    /// ◆ A volume in the point that the VM's manager does not list. The definition is outdated, and another tenant may have that volume.
+    pub fn unexpected_volume(&self, expected: &[ExpectedDisk]) -> Option<&RecordedDisk> {
+        let mut volumes = self
+            .disks
+            .iter()
+            .filter(|disk| disk.is_in_point() && !disk.serial.is_empty());
+        volumes.find(|disk| !expected.iter().any(|known| known.is(disk)))
+    }
+
+    /// ◆ The manager's list decides which disks a VM has. Each one that the host has not defined becomes an unreadable disk.
+    pub fn check(&mut self, provider: &str, expected: &[ExpectedDisk]) {
+        let patterns = DiskPattern::parse_known(&self.patterns);
+        for wanted in expected {
+            let at = self.disks.iter().position(|disk| wanted.is(disk)).unwrap_or_else(|| {
+                let mut disk = RecordedDisk {
+                    target: wanted.name.clone(),
+                    serial: wanted.serial.clone(),
+                    is_unreadable: true,
+                    is_undefined: true,
+                    ..RecordedDisk::default()
+                };
+                if patterns.iter().any(|pattern| pattern.matches(&disk.names())) {
+                    disk.consent = Consent::Given;
+                }
+                self.disks.push(disk);
+                self.gone.retain(|disk| !wanted.is(disk));
+                self.disks.len() - 1
+            });
+            let disk = &mut self.disks[at];
+            if disk.consent == Consent::Implied {
+                disk.consent = Consent::None;
+            }
+            if !wanted.machine.is_empty() {
+                disk.machine = format!("{provider}:{}", wanted.machine);
+            }
+        }
+        self.manager = Some(ManagerCheck::Done);
     }
 
     /// `before` is the same disk in this record. `lost_one`: a disk has gone, so an unknown one may be that disk under new names.
@@ -237,6 +295,7 @@ impl DiskRecord {
     pub fn is_needed(&self) -> bool {
         !(self.patterns.is_empty() && self.gone.is_empty() && self.detached.is_empty())
             || self.disks.iter().any(|disk| disk.is_unreadable)
+            || self.manager.is_some()
     }
 
     /// The targets of the disks that a backup leaves out by consent.

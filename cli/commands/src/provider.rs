@@ -1,9 +1,12 @@
 //! `tresor provider …`, and what standalone commands ask of providers directly.
 
+use std::io::Write as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+
 use serde::Serialize;
 use serde_json::json;
 use tresor_cli_base::app::App;
-use tresor_cli_base::args::{ProviderCheckArgs, ProviderVerb};
+use tresor_cli_base::args::{ProviderAddArgs, ProviderCheckArgs, ProviderVerb};
 use tresor_cli_base::confirm::confirm;
 use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::exit::Code;
@@ -18,12 +21,61 @@ use tresor_worker::provider::{config, rbd};
 
 pub async fn run(app: &App, verb: ProviderVerb) -> Result<Answer, CliError> {
     match verb {
+        ProviderVerb::Add(args) => add(app, &args).await,
         ProviderVerb::List => list(app).await,
         ProviderVerb::Check(args) => check(app, &args).await,
         ProviderVerb::Rbd => rbd::serve()
             .map(|()| Answer::text(String::new()))
             .map_err(CliError::file("answer", "the guard")),
     }
+}
+
+async fn add(app: &App, args: &ProviderAddArgs) -> Result<Answer, CliError> {
+    let (host, name) = (app.host(), &args.provider);
+    if !tresor_vocabulary::ids::is_name(name) {
+        return Err(CliError::usage(
+            "a provider's name has 2 to 50 letters, digits and hyphens",
+        ));
+    }
+    let text = config::file_text(&args.program, &args.settings)?;
+    let path = host.providers.join(format!("{name}.toml"));
+    let is_new = std::fs::read_to_string(&path).ok().as_ref() != Some(&text);
+    if is_new && path.exists() {
+        let hint = format!("edit or remove {}", path.display());
+        return Err(CliError::usage_hint(
+            format!("this host has provider {name} with other settings"),
+            hint,
+        ));
+    }
+    if is_new {
+        let write = || {
+            std::fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o755)
+                .create(&host.providers)?;
+            let mut file = std::fs::File::options()
+                .write(true)
+                .create_new(true)
+                .mode(0o644)
+                .open(&path)?;
+            file.write_all(text.as_bytes())?;
+            file.sync_all()
+        };
+        write().map_err(CliError::file("write", "the provider's file, which needs root"))?;
+    }
+    let reached = async { Session::start(&host, name).await?.reach_platform().await };
+    if let Err(error) = Box::pin(reached).await {
+        if is_new {
+            std::fs::remove_file(&path).map_err(CliError::file("remove", "the file of the failed provider"))?;
+        }
+        return Err(error.into());
+    }
+    Ok(app.screen.answer(&json!({"provider": name, "file": path}), || {
+        format!(
+            "provider {name} reaches its platform; this host's worker finds {} within ten seconds",
+            path.display()
+        )
+    }))
 }
 
 /// Lists the machines of this host's providers. `protected` has `PROVIDER:MACHINE` texts.

@@ -11,6 +11,8 @@ use tresor_cli_base::error::{CliError, ResultContext as _};
 use tresor_cli_base::screen::Answer;
 use tresor_proto::v1;
 use tresor_vocabulary::human::{self, Table};
+use tresor_vocabulary::ids::is_name;
+use tresor_vocabulary::manager::{OWN_TENANT, OWNER_KEY, role_group};
 
 /// It has no nested object, because scripts split the list of tokens at its braces.
 pub fn scope_json(scope: &v1::Scope) -> Value {
@@ -75,7 +77,23 @@ pub async fn run(app: &App, verb: SignInVerb) -> Result<Answer, CliError> {
                 })
                 .await
         }
-        SignInVerb::Allow { group, role, scope } => cluster.allow_group(allow(group, role, scope.message())).await,
+        SignInVerb::Allow {
+            mut group,
+            provider,
+            role,
+            scope,
+        } => {
+            let mut scope = scope.message();
+            if let Some(provider) = provider {
+                if !is_name(&provider) {
+                    return Err(CliError::usage("--provider is the name of a provider"));
+                }
+                group = role_group(&provider, &group);
+                let labels = &mut scope.get_or_insert_default().labels;
+                labels.insert(OWNER_KEY.to_owned(), OWN_TENANT.to_owned());
+            }
+            cluster.allow_group(allow(group, role, scope)).await
+        }
         SignInVerb::Remove { group } => cluster.allow_group(allow(group, String::new(), None)).await,
         SignInVerb::Show => cluster.get_sign_in(Default::default()).await,
         SignInVerb::Off => cluster.set_sign_in(Default::default()).await,

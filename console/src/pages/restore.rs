@@ -118,7 +118,7 @@ fn asked(
     let who = &ask.frame.who;
     let wish = RestoreForm::read(
         &ask.fields,
-        if who.is_limited && !is_machine(item) {
+        if who.is_limited && !is_machine(item) && item.manager.is_empty() {
             RestoreMode::Over
         } else {
             usual_way(item)
@@ -168,6 +168,8 @@ struct Page {
     point_url: String,
     files_url: String,
     is_machine: bool,
+    /// The provider of the item's manager; empty: none.
+    manager: String,
     way: RestoreMode,
     own_host: String,
     disks: Vec<String>,
@@ -209,6 +211,8 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
     };
     let age = clock.ago(&point.time);
     let name = match ask.fields.get("name") {
+        "" if !item.manager.is_empty() && !item.retired.is_empty() => spec.name.clone(),
+        "" if !item.manager.is_empty() => format!("{}-restored", spec.name),
         // The original VM has this name on its own host.
         "" if own_host(&hosts, &item).is_some_and(|own| own.name == host) => format!("{}-restored", spec.name),
         "" => spec.name.clone(),
@@ -227,6 +231,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         point_url: point_url(&point),
         files_url: url("/files", &[("point", &point.id)]),
         is_machine: is_machine(&item),
+        manager: item.manager.clone(),
         way: wish.way,
         own_host: host_of(&item).to_owned(),
         disks: spec.disks.iter().map(|disk| disk.name.clone()).collect(),

@@ -10,6 +10,7 @@ use tresor_coordinator_state::machines::{MachineSpec, VmLocator};
 use tresor_vocabulary::ids::{ItemId, MachineId, WorkerId};
 use tresor_vocabulary::values;
 
+use crate::managers::{ManagedMachine, ManagerListing};
 use crate::sources::VmCopy;
 
 /// How long a new leader waits before it treats an unreported VM as gone, in milliseconds: twice the workers' report interval.
@@ -73,6 +74,9 @@ pub type Listing = BTreeMap<MachineId, (MachineSpec, ReportedVm)>;
 pub struct VmInventory {
     /// Each provider's last listing, and the worker that made it.
     pub listings: BTreeMap<String, (WorkerId, Arc<Listing>)>,
+    /// The listings of the providers that speak for managers.
+    #[doc(hidden)]
+    pub managers: BTreeMap<String, ManagerListing>,
     of: BTreeMap<MachineId, BTreeMap<WorkerId, VmReport>>,
     by: BTreeMap<WorkerId, BTreeSet<MachineId>>,
     reports: u64,
@@ -146,20 +150,40 @@ impl VmInventory {
             .find_map(|(worker, listing)| Some((*worker, listing.get(&machine)?)))
     }
 
+    /// What a manager says about a machine that exists.
+    #[doc(hidden)]
+    pub fn managed(&self, machine: MachineId) -> Option<&ManagedMachine> {
+        self.managed_with_lister(machine).map(|(_, managed)| managed)
+    }
+
+    fn managed_with_lister(&self, machine: MachineId) -> Option<(WorkerId, &ManagedMachine)> {
+        self.managers.values().find_map(|listing| {
+            let managed = listing.get(machine).filter(|managed| !managed.is_deleted())?;
+            Some((listing.lister?, managed))
+        })
+    }
+
     /// The default settings of a reported VM.
     pub fn spec(&self, machine: MachineId) -> MachineSpec {
+        if let Some(managed) = self.managed(machine) {
+            return managed.spec.clone();
+        }
         self.listed(machine).map_or_else(
             || MachineSpec::new(VmLocator::Libvirt(machine)),
             |(_, (spec, _))| spec.clone(),
         )
     }
 
-    /// The worker that hosts a VM now, with its report of the VM.
+    /// The worker that hosts a VM now, with its report of the VM. For a managed machine on no known host, that is the worker that lists it.
     pub fn place(&self, machine: MachineId) -> Option<(WorkerId, &ReportedVm)> {
         if let Some((worker, (_, seen))) = self.listed(machine) {
             return Some((worker, seen));
         }
-        let places = self.of.get(&machine)?.iter();
+        let Some(places) = self.of.get(&machine) else {
+            let (lister, managed) = self.managed_with_lister(machine)?;
+            return Some((lister, &managed.seen));
+        };
+        let places = places.iter();
         let (worker, sighting) = places.max_by_key(|(worker, at)| (at.seen.doing, at.report, **worker))?;
         Some((*worker, &*sighting.seen))
     }
@@ -173,10 +197,24 @@ impl VmInventory {
     /// Each VM once, with the worker that hosts it now.
     pub fn all(&self) -> impl Iterator<Item = (MachineId, WorkerId, &ReportedVm)> {
         let listed = self.listings.values().flat_map(|(_, listing)| listing.keys());
-        self.of.keys().chain(listed).filter_map(|machine| {
-            let (worker, seen) = self.place(*machine)?;
-            Some((*machine, worker, seen))
-        })
+        let managed = self.managers.values().flat_map(ManagerListing::machines);
+        // Two providers may list one cloud.
+        let is_first = |(id, machine): &(MachineId, &ManagedMachine)| {
+            !self.of.contains_key(id)
+                && self
+                    .managed(*id)
+                    .is_some_and(|first| first.provider == machine.provider)
+        };
+        let unhosted = managed.filter(is_first).map(|(id, _)| id);
+        self.of
+            .keys()
+            .chain(listed)
+            .copied()
+            .chain(unhosted)
+            .filter_map(|machine| {
+                let (worker, seen) = self.place(machine)?;
+                Some((machine, worker, seen))
+            })
     }
 
     /// Whether a worker has sent this leader a list of its VMs.

@@ -27,6 +27,7 @@
 //! - `sources`: which host's copy of a VM backups read;
 //! - `registration`: which host may run a worker's identity;
 //! - `providers`: which workers have a provider, and which one lists its VMs;
+//! - `managers`: what platforms such as OpenStack say about their machines;
 //! - `rules`: which VMs are protected automatically;
 //! - `group_barrier`: synchronises the jobs of a consistency group;
 //! - [`timing`]: the leader's timeouts and intervals;
@@ -61,6 +62,8 @@ pub mod inventory;
 pub mod key_access;
 pub mod limits;
 pub mod locks;
+#[doc(hidden)]
+pub mod managers;
 #[doc(hidden)]
 pub mod mass_restores;
 pub mod pass;

@@ -93,6 +93,9 @@ pub enum Unfit {
     #[doc(hidden)]
     #[error("is a source worker, and no gateway to the vault's stores is online")]
     NoGateway,
+    #[doc(hidden)]
+    #[error("waits for the manager of the VM: {0}")]
+    Manager(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -236,6 +239,9 @@ fn unfit_for_item(state: &State, presence: &Presence, id: WorkerId, worker: &Wor
     {
         return Some(Unfit::Provider(provider.to_owned()));
     }
+    if let Some(why) = super::managers::why_busy(state, presence, item) {
+        return Some(Unfit::Manager(why.to_owned()));
+    }
     match machine_of(state, item) {
         Some(_) if awaits_fence(state, item, &worker.name) => Some(Unfit::Machine),
         // A standalone worker may not start before there is work. Its backup still asks before it reads.
@@ -312,7 +318,8 @@ fn serves_rest_of_group(state: &State, presence: &Presence, id: WorkerId, job: &
     // Workers of earlier versions report no host, and do not ask.
     let asks = state.worker_host(id).is_some();
     let is_here = |item: &ItemId| VmCopies::of(state, presence, *item).source() == Ok(id);
-    matches!(unfit, Unfit::OtherCopy(_)) && asks && job.spec.work.items().iter().any(is_here)
+    let is_ready = |item: &ItemId| is_here(item) && super::managers::why_busy(state, presence, *item).is_none();
+    matches!(unfit, Unfit::OtherCopy(_) | Unfit::Manager(_)) && asks && job.spec.work.items().iter().any(is_ready)
 }
 
 fn unfit_now(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, now_ms: u64) -> Option<Unfit> {

@@ -19,6 +19,7 @@ use super::group_barrier::GroupBarriers;
 use super::index_warmup::IndexWarmup;
 use super::inventory::{Listing, ReportedVm, VmInventory};
 use super::limits::{is_host_of, running};
+use super::managers::ManagerListing;
 use super::providers::Providers;
 use super::shares::{ReportedShare, ShareGrant, SharedLimit, Shares};
 use super::timing::Timing;
@@ -374,15 +375,34 @@ impl Presence {
     /// Replaces a worker's providers, and drops the listings of providers that no worker has.
     pub fn note_providers(&mut self, worker: WorkerId, reported: BTreeMap<String, String>) {
         Arc::make_mut(&mut self.providers).note(worker, reported);
-        if self
+        let is_known = |name: &String| self.providers.0.contains_key(name);
+        if !self
             .machines
             .listings
             .keys()
-            .any(|name| !self.providers.0.contains_key(name))
+            .chain(self.machines.managers.keys())
+            .all(is_known)
         {
-            Arc::make_mut(&mut self.machines)
-                .listings
-                .retain(|name, _| self.providers.0.contains_key(name));
+            let machines = Arc::make_mut(&mut self.machines);
+            machines.listings.retain(|name, _| is_known(name));
+            machines.managers.retain(|name, _| is_known(name));
+        }
+    }
+
+    /// The listing of a manager's provider, to which its worker adds a page.
+    #[doc(hidden)]
+    pub fn manager_listing(&mut self, provider: &str) -> &mut ManagerListing {
+        let machines = Arc::make_mut(&mut self.machines);
+        machines.listings.remove(provider);
+        machines.managers.entry(provider.to_owned()).or_default()
+    }
+
+    pub(crate) fn expire_managers(&mut self, now: u64) {
+        if self.machines.managers.values().any(|listing| listing.has_expired(now)) {
+            let listings = Arc::make_mut(&mut self.machines).managers.values_mut();
+            listings
+                .filter(|listing| listing.has_expired(now))
+                .for_each(ManagerListing::expire);
         }
     }
 

@@ -15,10 +15,14 @@ use tresor_coordinator_state::extensions::Extension;
 use tresor_coordinator_state::rows::Worker;
 use tresor_coordinator_state::rules::{Rule, RuleOptions};
 use tresor_coordinator_state::{ITEMS_MAX, State};
+use tresor_vocabulary::exclusion::PATTERNS_MAX;
 pub use tresor_vocabulary::glob::fits;
 use tresor_vocabulary::ids::{ItemId, MachineId, VaultId};
+use tresor_vocabulary::manager::OWNER_KEY;
 
 use super::inventory::ReportedVm;
+use super::managers::ManagedMachine;
+use super::managers::tags::{self, Wish};
 use super::presence::Presence;
 use super::providers::PROVIDER_KEY;
 
@@ -33,7 +37,7 @@ pub enum ProtectionStatus {
     /// The VM was never protected or unprotected.
     New,
     Protected(ItemId),
-    /// A user has unprotected the VM, or it has failed over to another site.
+    /// A user has unprotected the VM, it has failed over to another site, or its manager has retired it.
     Unprotected,
 }
 
@@ -49,7 +53,8 @@ impl ProtectionStatus {
                 .get(&id)
                 .is_some_and(|item| state.is_standby(item.spec.vault))
         };
-        let mut is_left = state.declined().contains(&machine) || state.items_of_machine(machine).any(is_standby_item);
+        let is_kept_elsewhere = |id: ItemId| is_standby_item(id) || state.retired(id).is_some();
+        let mut is_left = state.declined().contains(&machine) || state.items_of_machine(machine).any(is_kept_elsewhere);
         let is_restored = restored_from(state, machine, seen).is_some();
         for id in state
             .items_named(&seen.name)
@@ -95,9 +100,18 @@ pub fn matching<'r>(
     seen: &ReportedVm,
     worker: &Worker,
 ) -> Option<(&'r str, &'r RuleSpec)> {
+    first_matching(rules, seen, Some(worker))
+}
+
+/// A machine without a worker matches only the rules that name no host.
+fn first_matching<'r>(
+    rules: &[(&'r str, &'r Rule)],
+    seen: &ReportedVm,
+    worker: Option<&Worker>,
+) -> Option<(&'r str, &'r RuleSpec)> {
     let matches = |rule: &RuleSpec| {
         let mut wanted = rule.metadata.iter();
-        is_host(&rule.host, worker)
+        worker.map_or(rule.host.is_empty(), |worker| is_host(&rule.host, worker))
 // A rule for libvirt must not begin to snapshot a platform when a worker gets its provider.
 && rule.metadata.get(PROVIDER_KEY) == seen.metadata.get(PROVIDER_KEY)
             && wanted.all(|(key, value)| seen.metadata.get(key) == Some(value))
@@ -120,12 +134,31 @@ pub fn protecting<'r>(
     (machine, seen): (MachineId, &ReportedVm),
     worker: &Worker,
 ) -> Option<(&'r str, &'r RuleSpec)> {
+    first_protecting(state, rules, (machine, seen), Some(worker))
+}
+
+/// The rule of a manager's provider that applies to one of its machines.
+pub(crate) fn protecting_managed<'r>(
+    state: &State,
+    rules: &[(&'r str, &'r Rule)],
+    machine: MachineId,
+    managed: &ManagedMachine,
+) -> Option<(&'r str, &'r RuleSpec)> {
+    first_protecting(state, rules, (machine, &managed.seen), None)
+}
+
+fn first_protecting<'r>(
+    state: &State,
+    rules: &[(&'r str, &'r Rule)],
+    (machine, seen): (MachineId, &ReportedVm),
+    worker: Option<&Worker>,
+) -> Option<(&'r str, &'r RuleSpec)> {
     let Some(source) = restored_from(state, machine, seen) else {
-        return matching(rules, seen, worker);
+        return first_matching(rules, seen, worker);
     };
     let vault = state.items().get(&source)?.spec.vault;
     let own = Vec::from_iter(rules.iter().copied().filter(|(_, rule)| rule.spec.vault == vault));
-    matching(&own, seen, worker)
+    first_matching(&own, seen, worker)
 }
 
 /// The item that a rule makes of a VM.
@@ -134,18 +167,65 @@ pub fn protecting<'r>(
 pub struct Assignment {
     pub spec: ItemSpec,
     pub options: RuleOptions,
+    /// The name of the rule.
+    pub rule: String,
 }
 
 impl Assignment {
+    /// A managed VM has two descriptions. The first rule that matches that of its host or that of its manager applies.
     pub fn of(
-        state: &State,
+        (state, presence): (&State, &Presence),
         rules: &[(&str, &Rule)],
         (machine, seen): (MachineId, &ReportedVm),
         worker: &Worker,
     ) -> Option<Self> {
-        let (name, rule) =
-            protecting(state, rules, (machine, seen), worker).filter(|(_, rule)| !state.is_standby(rule.vault))?;
-        let options = state.rule_options(name);
+        let of_host = protecting(state, rules, (machine, seen), worker);
+        let position = |name: &str| rules.iter().position(|(known, _)| *known == name);
+        if let Some(managed) = presence.machines().managed(machine)
+            && let Some(rule) = protecting_managed(state, rules, machine, managed)
+            && of_host.is_none_or(|(other, _)| position(rule.0) <= position(other))
+        {
+            return Self::of_managed(state, rule, machine, managed);
+        }
+        let rule = of_host?;
+        Self::by_rule(state, rule, state.rule_options(rule.0), (machine, seen))
+    }
+
+    /// ◆ The owner's label comes from the manager alone, and a tag never shortens the retention of a former item.
+    fn of_managed(
+        state: &State,
+        rule: (&str, &RuleSpec),
+        machine: MachineId,
+        managed: &ManagedMachine,
+    ) -> Option<Self> {
+        let mut options = state.rule_options(rule.0);
+        let owner = (!managed.owner.is_empty()).then(|| (OWNER_KEY.to_owned(), managed.owner.clone()));
+        options.labels.extend(owner.clone());
+        options.excluded_disks.extend(managed.excluded.iter().cloned());
+        options.excluded_disks.truncate(PATTERNS_MAX);
+        let mut given = Self::by_rule(state, rule, options, (machine, &managed.seen))?;
+        given.spec.labels.extend(owner);
+        if let Wish::Policy(policy) = tags::wish(state, rule, &managed.tag) {
+            (given.spec.policy, given.options.awaits_tenant) = (Some(policy), false);
+        }
+        let former = state.former_item(&given.spec.name, given.spec.vault, Some(&managed.spec));
+        if let Some((item, policy)) = former.zip(given.spec.policy)
+            && tags::would_shorten(state, item, policy)
+        {
+            given.spec.policy = state.items().get(&item)?.spec.policy.or(Some(policy));
+        }
+        Some(given)
+    }
+
+    fn by_rule(
+        state: &State,
+        (name, rule): (&str, &RuleSpec),
+        options: RuleOptions,
+        (machine, seen): (MachineId, &ReportedVm),
+    ) -> Option<Self> {
+        if state.is_standby(rule.vault) {
+            return None;
+        }
         let source = restored_from(state, machine, seen).and_then(|item| state.items().get(&item));
         let spec = ItemSpec {
             name: free_name(state, seen, machine, rule.vault, !options.labels.is_empty()),
@@ -158,7 +238,8 @@ impl Assignment {
             allow_live: false,
             allow_backing: false,
         };
-        Some(Self { spec, options })
+        let rule = name.to_owned();
+        Some(Self { spec, options, rule })
     }
 }
 
@@ -184,13 +265,17 @@ pub fn due(state: &State, presence: &Presence, now: Time) -> Vec<Command> {
         if ProtectionStatus::of(state, machine, seen, worker) != ProtectionStatus::New {
             return None;
         }
-        let Assignment { spec, options } =
-            Assignment::of(state, &rules, (machine, seen), worker).filter(|given| !given.options.awaits_tenant)?;
-        if seen
-            .metadata
-            .get(PROVIDER_KEY)
-            .is_some_and(|provider| restoring.contains(provider.as_str()))
-        {
+        let given = Assignment::of((state, presence), &rules, (machine, seen), worker);
+        let Assignment { spec, options, .. } = given.filter(|given| !given.options.awaits_tenant)?;
+        let must_wait = match presence.machines().managed(machine) {
+            // Its manager names its owner, so it need not wait for other restores.
+            Some(managed) => managed.absence.is_some() || !managed.busy.is_empty(),
+            None => seen
+                .metadata
+                .get(PROVIDER_KEY)
+                .is_some_and(|provider| restoring.contains(provider.as_str())),
+        };
+        if must_wait {
             return None;
         }
         let command = Command::ProtectMachine {

@@ -601,7 +601,8 @@ impl Command {
                 | Observation::StartPlans(..)
                 | Observation::Traffic(..)
                 | Observation::Progress(..)
-                | Observation::Migrated(..),
+                | Observation::Migrated(..)
+                | Observation::Managed(..),
             )
             | Self::Extended(
                 _,

@@ -169,7 +169,7 @@ impl State {
             Command::SetConnection { url, connection } => self.set_connection(index, url, connection.as_deref()),
             Command::SetZone(zone) => self.set_zone(zone),
             Command::AcceptRisk { vault, risk } => self.accept_risk(*vault, *risk),
-            Command::Observe(observation) => self.record(observation),
+            Command::Observe(observation) => self.record(index, observation),
             Command::LocateItem { item, worker } => self.locate_item(*item, worker),
             Command::ConfirmKeyCopy => {
                 self.key_copy.insert((), self.clock.now);

@@ -53,6 +53,7 @@ pub enum RowSelector {
     Prices(VaultId),
     VmMoves(ItemId),
     UnconfirmedPoint(PointId),
+    Managed(ItemId),
 }
 
 impl State {
@@ -132,6 +133,7 @@ impl State {
             RowSelector::Prices(id) => self.prices.stored(80, &id),
             RowSelector::VmMoves(id) => self.vm_moves.stored(87, &id),
             RowSelector::UnconfirmedPoint(id) => self.unconfirmed_points.stored(88, &id),
+            RowSelector::Managed(id) => self.managed.stored(92, &id),
             RowSelector::Note(id) => self.notes.stored(25, &id),
             RowSelector::Together(id) => self.together.stored(26, &id),
             RowSelector::Sweep(id) => self.sweeps.stored(27, &id),

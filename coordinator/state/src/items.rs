@@ -6,6 +6,7 @@ use tresor_coordinator_base::Time;
 use tresor_coordinator_base::reply::{Refusal, Reply};
 use tresor_coordinator_base::texts::{check_label, check_labels, check_line, check_path};
 use tresor_vocabulary::ids::{ItemId, VaultId};
+use tresor_vocabulary::values::Retirement;
 
 use super::command::{ItemSpec, MachineSpec};
 use super::indexes::Change;
@@ -143,6 +144,7 @@ impl State {
         self.set_item(id, item);
         self.put_machine(id, machine.map(Machine::new));
         self.exclusions.remove(&id);
+        self.managed.remove(&id);
         self.catalogue_falls_behind(spec.vault);
         Ok(Reply::Item(id))
     }
@@ -202,7 +204,7 @@ impl State {
 
     pub(super) fn unprotect(&mut self, id: ItemId) -> Result<Reply, Refusal> {
         let before = self.items.known("item", &id)?.clone();
-        if !before.protected {
+        if !before.protected && self.retired(id).is_none() {
             return Err(Refusal::held(format!("item {} is not protected", before.spec.name)));
         }
         self.leave_job(id)?;
@@ -210,6 +212,7 @@ impl State {
         let mut item = before.clone();
         item.protected = false;
         self.set_item(id, item);
+        self.managed.remove(&id);
         if let Some(machine) = self.machines.get(&id).and_then(|row| row.spec.at.id()) {
             self.decline(machine, id, before.spec.vault);
         }
@@ -218,10 +221,11 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Removes an item that is unprotected and has no points.
+    /// Removes an item that is unprotected and has no points. That of a shelved machine stays, because it resumes later.
     pub(super) fn drop_item_if_empty(&mut self, id: ItemId) {
         let empty = self.items.get(&id).is_some_and(|item| !item.protected)
             && self.points_of(id).next().is_none()
+            && self.retired(id) != Some(Retirement::Shelved)
             && self.open_backup(id).is_none();
         if empty {
             self.remove_item(id);

@@ -102,6 +102,8 @@ pub mod locks;
 pub mod logs;
 pub mod machines;
 #[doc(hidden)]
+pub mod managed;
+#[doc(hidden)]
 pub mod mass_restores;
 mod nodes;
 pub mod observations;
@@ -362,6 +364,7 @@ pub struct State {
     /// By the item that moves.
     move_settings: Table<ItemId, Tagged<owners::MoveSettings>>,
     settings: Table<(), Tagged<settings::ClusterSettings>>,
+    managed: Table<ItemId, Tagged<managed::ManagedItem>>,
     /// The sizes of the job logs on disk.
     logs: logs::Logs,
     /// Secondary indexes.
@@ -391,7 +394,7 @@ macro_rules! with_tables {
             (76, former_points) (77, former_vaults) (78, disk_records) (79, start_plans)
             (80, prices) (81, traffic) (82, unfinished_backups) (83, mass_restores) (84, mass_items)
             (85, token_trusts) (86, worker_trusts) (87, vm_moves) (88, unconfirmed_points) (89, connections)
-            (90, move_settings) (91, settings))
+            (90, move_settings) (91, settings) (92, managed))
     };
 }
 

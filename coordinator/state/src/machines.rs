@@ -357,6 +357,7 @@ impl State {
             // ◆ In another VM, the same target is another disk.
             self.exclusions.remove(&id);
             self.disk_records.remove(&id);
+            self.managed.remove(&id);
         }
         self.place_anew(id, |state| {
             if let Some(before) = state.machines.remove(&id) {

@@ -18,6 +18,7 @@ use super::locations::LocationChange;
 use super::{ITEMS_MAX, State};
 use crate::accounting::Unaccounted;
 use crate::costs::VaultTraffic;
+use crate::managed::ManagedChange;
 use crate::protections::Carried;
 use crate::start_plans::StartPlan;
 use crate::tagged::Tagged;
@@ -58,6 +59,9 @@ pub enum Observation {
     /// The former host of a VM says that it has migrated, and only one source worker has it.
     #[doc(hidden)]
     Migrated(ItemId, Tagged<UnconfirmedMove>),
+    /// What the provider of a manager has said about the machines of these items.
+    #[doc(hidden)]
+    Managed(Vec<(ItemId, Tagged<ManagedChange>)>),
 }
 
 /// A host as a worker reports it. An id that the worker does not know is empty.
@@ -131,7 +135,7 @@ impl State {
             .flat_map(|(provider, ids)| ids.split(',').map(move |id| machine_id(&format!("{provider}:{id}"))))
     }
 
-    pub(super) fn record(&mut self, observation: &Observation) -> Result<Reply, Refusal> {
+    pub(super) fn record(&mut self, index: u64, observation: &Observation) -> Result<Reply, Refusal> {
         match observation {
             Observation::Locations(changes) => return self.note_locations(changes),
             Observation::Inherited(vault, records) => return self.inherit(*vault, records),
@@ -143,6 +147,7 @@ impl State {
             Observation::Traffic(vault, traffic) => return self.note_traffic(*vault, traffic),
             Observation::Progress(job, epoch, progress) => return self.note_progress(*job, *epoch, progress.0),
             Observation::Migrated(item, moved) => return self.confirm_migration(*item, moved),
+            Observation::Managed(changes) => return self.change_managed(index, changes),
             Observation::WorkerHost(worker, host) => {
                 let mut row = self.checked_hosts(*worker, host)?;
                 row.host = Some(host.clone());

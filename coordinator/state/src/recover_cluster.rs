@@ -92,6 +92,7 @@ impl State {
         if !self.damage.is_empty()
             || !self.unaccounted.is_empty()
             || !self.disk_records.is_empty()
+            || !self.managed.is_empty()
             || !self.prices.is_empty()
             || !self.vm_moves.is_empty()
             || !self.unconfirmed_points.is_empty()
@@ -249,6 +250,7 @@ impl State {
             .change_all(|options| options.offered_policies.retain(known));
         self.exclusions.retain(|id, _| self.machines.contains(id));
         self.disk_records.retain(|id, _| self.machines.contains(id));
+        self.managed.retain(|id, _| self.machines.contains(id));
     }
 
     /// Resolves name conflicts between catalogues that were written at different times. The newer object keeps its name.

@@ -18,7 +18,7 @@ impl Trial {
         };
         macro_rules! copy { ($($table:ident)*) => { $(copy.$table = state.$table.clone();)* }; }
         copy!(cluster vaults stores quotas vault_keys policies together policy_drills items item_drills machines rules workers limits channels sites
-            policy_copies copy_links storage_classes prices exclusions disk_records rule_options channel_owners settings);
+            policy_copies copy_links storage_classes prices exclusions disk_records managed rule_options channel_owners settings);
         copy.views = SecondaryIndexes::of(&copy);
         Self(copy)
     }

@@ -298,6 +298,7 @@ impl Encoder {
             let rows = [
                 RowSelector::Item,
                 RowSelector::Machine,
+                RowSelector::Managed,
                 RowSelector::ItemDrills,
                 RowSelector::Signal,
                 // ◆ A truncated catalogue must not have the location without this row.

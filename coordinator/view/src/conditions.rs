@@ -142,6 +142,8 @@ fn source(state: &State, vault: &VaultEvidence, id: ItemId, newest: Time) -> Con
         Condition::new(Reason::SourceUnconfirmed, moved.since)
     } else if state.newest_point(id).is_some_and(|point| state.is_unconfirmed(point)) {
         Condition::new(Reason::SourceUnconfirmed, newest)
+    } else if state.is_unchecked(id) {
+        Condition::new(Reason::SourceUnchecked, newest)
     } else {
         Condition::new(Reason::SourceConfirmed, newest)
     }

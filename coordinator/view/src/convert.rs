@@ -226,6 +226,8 @@ fn item_standing(state: &State, board: &ComplianceEvaluator<'_>, id: ItemId, ite
         changes_since: String::new(),
         copies: Vec::new(),
         excluded_disks: Vec::new(),
+        manager: state.managed(id).map(|row| row.provider.clone()).unwrap_or_default(),
+        retired: state.retired(id).map(Into::into).unwrap_or_default(),
         warnings: Vec::new(),
         key_access: String::new(),
         distrusted_since: time_text(machine.and_then(|machine| machine.distrusted)),

@@ -7,6 +7,7 @@ use tresor_coordinator_state::State;
 use tresor_vocabulary::disk_record::{Consent, RecordedDisk};
 use tresor_vocabulary::exclusion::DiskPattern;
 use tresor_vocabulary::ids::{ItemId, VaultId};
+use tresor_vocabulary::provider::machine_id;
 use tresor_vocabulary::shell;
 
 /// The images that other items protect, with the hosts that those items name. An empty host fits all.
@@ -50,6 +51,12 @@ fn is_protected(state: &State, images: &ProtectedImages, item: ItemId, disk: &Re
     hosts.any(|host| host.is_empty() || own.as_ref().is_none_or(|own| *own == host_of(host)))
 }
 
+/// Whether a shared disk of a managed VM is a protected item with a point.
+fn has_own_points(state: &State, disk: &RecordedDisk) -> bool {
+    let item = state.protected_machine(machine_id(&disk.machine));
+    item.is_some_and(|item| state.newest_point(item).is_some())
+}
+
 fn findings_among<'s, 'i>(
     state: &'s State,
     item: ItemId,
@@ -62,6 +69,7 @@ fn findings_among<'s, 'i>(
     let judge = |(disk, consent): (&'s RecordedDisk, Consent)| match consent {
         Consent::Given => None,
         _ if disk.is_in_point() => (consent == Consent::Unconfirmed).then_some(Finding::Unconfirmed(disk)),
+        _ if !disk.machine.is_empty() => (!has_own_points(state, disk)).then_some(Finding::Lacking(disk)),
         _ if is_protected(state, images(), item, disk) => None,
         Consent::Implied => Some(Finding::AlwaysLacking(disk)),
         Consent::None | Consent::Unconfirmed => Some(Finding::Lacking(disk)),
@@ -123,6 +131,10 @@ impl Finding<'_> {
             Self::Lacking(disk) if !disk.is_unreadable => {
                 format!("disk {} is no longer excluded, and no point has it yet", disk.label())
             }
+            Self::Lacking(disk) if disk.is_undefined => format!(
+                "no backup has disk {}, which the manager lists and the host does not define; let the manager start the VM anew",
+                disk.label()
+            ),
             Self::Lacking(disk) | Self::AlwaysLacking(disk) => format!(
                 "no backup has disk {}, which is shared or passed through; protect it as an item, or run: {}",
                 disk.label(),

@@ -1,9 +1,10 @@
 //! Converts VMs and protection rules from and to messages.
 
 use tresor_coordinator_leader::inventory::ReportedVm;
+use tresor_coordinator_leader::managers::tags;
 use tresor_coordinator_leader::presence::Presence;
 use tresor_coordinator_leader::providers::PROVIDER_KEY;
-use tresor_coordinator_leader::rules::{ProtectionStatus, protecting, restored_from};
+use tresor_coordinator_leader::rules::{Assignment, ProtectionStatus, protecting, restored_from};
 use tresor_coordinator_leader::sources::{SourceProblem, VmCopies};
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{
@@ -15,6 +16,7 @@ use tresor_coordinator_state::rules::{Rule, RuleOptions};
 use tresor_proto::v1;
 use tresor_vocabulary::exclusion::DiskPattern;
 use tresor_vocabulary::ids::{ItemId, MachineId, VaultId, WorkerId, is_name};
+use tresor_vocabulary::manager::NAME_KEY;
 use tresor_vocabulary::provider::{machine_id, split};
 use tresor_vocabulary::values::MachineStanding;
 
@@ -214,10 +216,18 @@ fn provided(state: &State, names: &VmNames<'_>, text: &str) -> Result<VmLocator,
 pub fn providers(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Provider> {
     let is_present = |worker: &WorkerId| presence.is_present(state, *worker, now_ms);
     let messages = presence.providers.0.iter().map(|(name, provider)| {
+        let manager = presence.machines().managers.get(name);
         let errors = provider
             .workers
             .iter()
-            .chain(provider.listed.iter().map(|(worker, error)| (worker, error)));
+            .chain(
+                provider
+                    .listed
+                    .iter()
+                    .map(|(worker, error)| (worker, error))
+                    .filter(|_| manager.is_none()),
+            )
+            .chain(manager.and_then(|listing| Some((listing.lister.as_ref()?, &listing.error))));
         v1::Provider {
             name: name.clone(),
             workers: provider
@@ -229,7 +239,10 @@ pub fn providers(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Pro
                 .machines()
                 .listings
                 .get(name)
-                .map(|(_, listing)| listing.len() as u32),
+                .map(|(_, listing)| listing.len() as u32)
+                .or(manager
+                    .filter(|listing| listing.is_current())
+                    .map(|listing| listing.machines().count() as u32)),
             errors: errors
                 .filter(|(worker, error)| !error.is_empty() && is_present(worker))
                 .take(8)
@@ -410,7 +423,7 @@ pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Mach
             .filter(|_| standing == MachineStanding::New)
             .and_then(|worker| protecting(state, &rules, (machine, seen), worker))
             .filter(|(name, _)| !state.rule_options(name).awaits_tenant);
-        v1::Machine {
+        let plain = v1::Machine {
             worker: convert::worker_name(state, at),
             state: seen.doing.word().to_owned(),
             provider: spec_message(&presence.machines().spec(machine)).provider,
@@ -419,6 +432,30 @@ pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Mach
             source_problem: problem.map(|problem| problem.to_string()).unwrap_or_default(),
             restored_from: restored_from(state, machine, seen).map(name_of).unwrap_or_default(),
             ..message(state, machine, Some(seen), standing, item)
+        };
+        let Some(managed) = presence.machines().managed(machine) else {
+            return plain;
+        };
+        let given = worker
+            .filter(|_| standing == MachineStanding::New && managed.absence.is_none())
+            .and_then(|worker| Assignment::of((state, presence), &rules, (machine, seen), worker))
+            .filter(|given| !given.options.awaits_tenant);
+        let mut metadata = plain.metadata.clone();
+        metadata.remove(NAME_KEY);
+        metadata.extend(managed.seen.metadata.clone());
+        let problem = tags::problem(state, &rules, machine, managed);
+        let is_unhosted = managed.spec.at.is_qemu() && reports.is_empty();
+        v1::Machine {
+            name: managed.seen.name.clone(),
+            worker: if is_unhosted {
+                String::new()
+            } else {
+                plain.worker.clone()
+            },
+            rule: given.map(|given| given.rule).unwrap_or_default(),
+            tag_problem: problem.map(|problem| problem.to_string()).unwrap_or_default(),
+            metadata,
+            ..plain
         }
     });
     let mut machines: Vec<v1::Machine> = seen.collect();
@@ -432,11 +469,9 @@ pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Mach
             .filter(|machine| presence.machines().place(*machine).is_none())?;
         // List a VM only once, even if several vaults have it.
         let is_protected = state.protected_machine(machine) == Some(*item);
-        let is_told = row
-            .spec
-            .at
-            .provider()
-            .map_or(is_told, |(name, _)| presence.machines().listings.contains_key(name));
+        let is_told = row.spec.at.provider().map_or(is_told, |(name, _)| {
+            presence.machines().listings.contains_key(name) || presence.machines().managers.contains_key(name)
+        });
         (is_told && is_protected).then(|| message(state, machine, None, MachineStanding::Gone, Some(*item)))
     });
     machines.extend(gone);

@@ -12,6 +12,7 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, WorkerId};
 use tresor_vocabulary::provider::machine_id;
 use tresor_vocabulary::targets::{IMAGES, plain_name};
+use tresor_vocabulary::values::Retirement;
 
 use super::error::{RequestError, found};
 use super::scope::{has_item, own_machine_at};
@@ -42,6 +43,15 @@ pub fn settle(
     let item = found(state.items().get(&id), "item", id)?;
     // ◆ The target was checked for this point, so a newer one or a renamed item must not take its place.
     request.point = point.to_string();
+    if is_open && let Some(why) = state.retired(id).filter(|why| *why != Retirement::Untagged) {
+        return Err(RequestError::Held {
+            why: format!("the machine of item {} is {why}", item.spec.name),
+            hint: format!(
+                "restore it as a new machine, with --provider {}",
+                state.managed(id).map_or("", |row| &row.provider)
+            ),
+        });
+    }
     let own_vm = machine_of(state, id).filter(|_| item.protected).map(|machine| {
         let seen = presence.machines().place(machine);
         seen.map_or(&item.spec.name, |(_, seen)| &seen.name)
@@ -143,12 +153,16 @@ fn foreign() -> RequestError {
 }
 
 fn check_tenant(state: &State, item: ItemId, request: &v1::StartRestoreRequest) -> Result<(), RequestError> {
-    let own = state.machines().get(&item).and_then(|row| row.spec.at.provider());
+    let reading = state.machines().get(&item).and_then(|row| row.spec.at.provider());
+    let own = reading
+        .map(|(provider, _)| provider)
+        .or(state.managed(item).map(|row| &*row.provider));
     let wanted = request.provider.split_once(':').map(|(provider, _)| provider);
     let mut networks = request.machine.iter().flat_map(|machine| &machine.networks);
     let what = match () {
-        () if wanted.is_some() && wanted != own.map(|(provider, _)| provider) => "use another provider",
+        () if wanted.is_some() && wanted != own => "use another provider",
         () if wanted.is_some() && !request.host.is_empty() => "name a provider's host",
+        () if state.managed(item).is_some() && networks.clone().next().is_some() => "map the resources of a cloud",
         () if networks.any(|(old, new)| old != new) => "connect a VM to another network",
         () if request.decrypt => "decrypt disks",
         () if request.allow_backing => "allow backing files",

@@ -2,17 +2,18 @@
 //!
 //! ◆ A tenant chooses only the VM and the policy. Everything else comes from the rule, so it can name no foreign disk and no hook.
 
+use tresor_coordinator_leader::managers::tags::would_shorten;
 use tresor_coordinator_leader::presence::Presence;
+use tresor_coordinator_leader::providers::PROVIDER_KEY;
 use tresor_coordinator_leader::rules::{Assignment, ProtectionStatus, fits};
-use tresor_coordinator_schedule::retention::{Retention, RuleKind};
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::access::Scope;
-use tresor_coordinator_state::approvals::keeps_less;
 use tresor_coordinator_state::command::{ItemSpec, RuleSpec};
 use tresor_coordinator_state::rules::RuleOptions;
 use tresor_proto::v1;
 use tresor_vocabulary::exclusion::DiskPattern;
 use tresor_vocabulary::ids::{ItemId, MachineId, PolicyId};
+use tresor_vocabulary::manager::OWNER_KEY;
 
 use crate::error::{RequestError, found, shown};
 use crate::scope::has_item;
@@ -28,6 +29,15 @@ pub(crate) fn rules_of<'s>(state: &'s State, scope: &Scope) -> Vec<(&'s RuleSpec
         let mut options = state.rule_options(name);
         if !options.offered_policies.is_empty() && !options.offered_policies.contains(&rule.spec.policy) {
             options.offered_policies.push(rule.spec.policy);
+        }
+        // The rule of a manager's provider labels each item with its owner, whichever that is.
+        let provider = rule.spec.metadata.get(PROVIDER_KEY);
+        if let Some((provider, owner)) = provider.zip(scope.labels.get(OWNER_KEY))
+            && !options.labels.contains_key(OWNER_KEY)
+            && rule.spec.metadata.get(OWNER_KEY).is_none_or(|only| only == owner)
+            && state.managed_items().any(|(_, row)| row.provider == *provider)
+        {
+            options.labels.insert(OWNER_KEY.to_owned(), owner.clone());
         }
         if scope.has_items_with(rule.spec.vault, &options.labels) {
             rules.push((&rule.spec, options));
@@ -50,7 +60,7 @@ fn own_vms(state: &State, presence: &Presence, scope: &Scope) -> Vec<(MachineId,
         let own = match ProtectionStatus::of(state, machine, seen, worker) {
             ProtectionStatus::Protected(item) => has_item(state, scope, item).then_some(OwnVm::Protected(item))?,
             ProtectionStatus::New | ProtectionStatus::Unprotected => {
-                let given = Assignment::of(state, &rules, (machine, seen), worker)?;
+                let given = Assignment::of((state, presence), &rules, (machine, seen), worker)?;
                 // ◆ The VM would continue its former item, with the points of another tenant.
                 let was_foreign = state
                     .items_of_machine(machine)
@@ -59,6 +69,10 @@ fn own_vms(state: &State, presence: &Presence, scope: &Scope) -> Vec<(MachineId,
                 (is_offered && !was_foreign).then(|| OwnVm::Offered(Box::new(given)))?
             }
         };
+        let seen = presence
+            .machines()
+            .managed(machine)
+            .map_or(seen, |managed| &managed.seen);
         Some((machine, seen.name.clone(), own))
     });
     own.collect()
@@ -237,25 +251,7 @@ impl Tenant<'_> {
         if present.is_some_and(|policy| !offered.contains(&policy)) {
             return Err(RequestError::denied("an admin has chosen the policy of this item"));
         }
-        let retention = |policy: Option<PolicyId>| {
-            policy
-                .and_then(|id| state.policies().get(&id))
-                .map_or("", |row| &row.spec.retention)
-        };
-        // Under `last`, a faster schedule pushes the points out, too.
-        let schedule = |policy: Option<PolicyId>| Some(&state.policies().get(&policy?)?.spec.schedule);
-        let counts_points = retention(present)
-            .parse()
-            .is_ok_and(|kept: Retention| kept.rules().any(|(rule, _)| rule == RuleKind::Last));
-        let is_rescheduled = counts_points && schedule(present) != schedule(Some(chosen));
-        let copies_less = present.and_then(|policy| state.copy_rule(policy)).is_some_and(|old| {
-            state
-                .copy_rule(chosen)
-                .is_none_or(|new| new.vault != old.vault || keeps_less(&old.retention, &new.retention))
-        });
-        match state.points_of(id).next().is_some()
-            && (copies_less || is_rescheduled || keeps_less(retention(present), retention(Some(chosen))))
-        {
+        match would_shorten(state, id, chosen) {
             true => Err(RequestError::denied(format!(
                 "policy {name} would keep fewer points or backup copies of the item; only an admin may do that"
             ))),

@@ -5,6 +5,7 @@ mod causes;
 mod census;
 mod duplicates;
 mod history;
+mod managers;
 mod space;
 mod stores;
 mod unfinished;

@@ -37,6 +37,10 @@ impl<'p> VmNames<'p> {
                 if !seen.metadata.contains_key(PROVIDER_KEY) {
                     index.entry(&seen.name).or_default().push((machine, worker));
                 }
+                let managed = self.presence.machines().managed(machine);
+                if let Some(managed) = managed.filter(|managed| managed.spec.at.is_qemu()) {
+                    index.entry(&managed.seen.name).or_default().push((machine, worker));
+                }
             }
             index
         });
@@ -47,14 +51,19 @@ impl<'p> VmNames<'p> {
     pub(crate) fn of_provider(&self, provider: &str) -> Option<&ListedVms<'p>> {
         let index = self.of_providers.get_or_init(|| {
             let mut index: HashMap<&str, ListedVms<'p>> = HashMap::new();
-            for (provider, (_, listing)) in &self.presence.machines().listings {
-                for (spec, seen) in listing.values() {
-                    let listed = index.entry(provider).or_default();
-                    listed.by_name.entry(&seen.name).or_default().push(spec);
-                    listed
-                        .ids
-                        .extend(spec.at.provider().into_iter().flat_map(|(_, id)| id.split(',')));
-                }
+            let machines = self.presence.machines();
+            let plain = machines
+                .listings
+                .iter()
+                .flat_map(|(provider, (_, listing))| listing.values().map(move |(spec, seen)| (provider, spec, seen)));
+            let managed = machines.managers.values().flat_map(|listing| listing.machines());
+            let managed = managed.map(|(_, machine)| (&machine.provider, &machine.spec, &machine.seen));
+            for (provider, spec, seen) in plain.chain(managed) {
+                let listed = index.entry(provider).or_default();
+                listed.by_name.entry(&seen.name).or_default().push(spec);
+                listed
+                    .ids
+                    .extend(spec.at.provider().into_iter().flat_map(|(_, id)| id.split(',')));
             }
             index
         });

@@ -63,6 +63,11 @@ fn the_example_passes_the_check() {
 }
 
 #[test]
+fn the_provider_for_openstack_keeps_its_rules_on_a_simulated_cloud() {
+    run_case("openstack/simulated.py", "all");
+}
+
+#[test]
 fn an_nbd_address_is_a_disk() {
     run_case("providers/example.py", "nbd");
 }

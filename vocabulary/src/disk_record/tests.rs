@@ -132,3 +132,18 @@ fn one_disk_must_stay() {
     let all = DiskRecord::default().next(disks(&["vdb /shared/quorum"]), &patterns(&["vda"]));
     assert_eq!(all, Err(AllExcluded));
 }
+
+#[test]
+fn a_volume_that_the_manager_does_not_list_is_found_and_its_own_disks_are_not() {
+    let mut record = first(&["vda /vm/disk", "vdb /vm/disk.swap", "vdc /dev/sdx"], &[]);
+    record.disks[2].serial = String::from("volume-7");
+    let expected = |serial: &str| ExpectedDisk {
+        serial: serial.to_owned(),
+        ..ExpectedDisk::default()
+    };
+    assert_eq!(record.unexpected_volume(&[expected("volume-7")]), None);
+    assert_eq!(
+        record.unexpected_volume(&[expected("volume-8")]),
+        Some(&record.disks[2])
+    );
+}

@@ -105,6 +105,8 @@ closed_set! {
 
         /// The VM has a writable disk that no point has, and that nobody has excluded.
         SourceIncomplete = "source incomplete",
+        /// The VM's manager has not confirmed that the newest point has all of its disks.
+        SourceUnchecked = "source unchecked",
     }
 }
 
@@ -130,7 +132,7 @@ impl ConditionReason {
             Self::PointSuspect => (Point, Unknown),
             Self::SourceConfirmed => (Source, True),
             Self::SourceChanged | Self::SourceIncomplete => (Source, False),
-            Self::SourceDisputed | Self::SourceUnconfirmed => (Source, Unknown),
+            Self::SourceDisputed | Self::SourceUnconfirmed | Self::SourceUnchecked => (Source, Unknown),
             Self::StoreHasPoint => (Store, True),
             Self::StoreLost | Self::StoreTakenOver | Self::StoreExpires => (Store, False),
             Self::StoreUnreachable | Self::StoreSuspected | Self::StoreUnconfirmed | Self::VerifyOverdue => {

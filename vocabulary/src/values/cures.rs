@@ -47,9 +47,12 @@ impl ConditionReason {
     /// The cure for an item or for its own vault. `None` for a true condition, and if the cure lies in another vault.
     pub const fn cure(self) -> Option<Cure> {
         Some(match self {
-            Self::NoPoint | Self::PointDamaged | Self::BackupFailed | Self::BackupLate | Self::SourceChanged => {
-                Cure::BackUp
-            }
+            Self::NoPoint
+            | Self::PointDamaged
+            | Self::BackupFailed
+            | Self::BackupLate
+            | Self::SourceChanged
+            | Self::SourceUnchecked => Cure::BackUp,
             Self::SourceIncomplete => Cure::EditItem,
             Self::QuotaReached => Cure::SetQuota,
             Self::PointSuspect => Cure::AcceptItem,

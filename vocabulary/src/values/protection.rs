@@ -113,6 +113,18 @@ closed_set! {
 }
 
 closed_set! {
+    /// Why an item's backups have ended, although no user of Tresor has unprotected it.
+    Retirement {
+        /// Its manager has deleted the machine.
+        Deleted = "deleted",
+        /// The machine is on no host, and nobody can change it.
+        Shelved = "shelved",
+        /// Its owner has removed the tag that chose its policy.
+        Untagged = "untagged",
+    }
+}
+
+closed_set! {
     /// What a user sets up to keep a vault's points from being deleted, or from the wrong people. The most important comes first.
     Protection {
         TwoPersonRule = "two-person rule",

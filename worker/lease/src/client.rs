@@ -570,6 +570,31 @@ impl<C: Channels> Coordinator for Client<C> {
         one_try!(self, CALL, report_providers(request))
     }
 
+    async fn report_managed(&self, request: v1::ReportManagedRequest) -> Result<v1::ReportManagedResponse, CallError> {
+        one_try!(self, CALL, report_managed(request))
+    }
+
+    async fn next_manager_question(
+        &self,
+        request: v1::NextManagerQuestionRequest,
+    ) -> Result<v1::NextManagerQuestionResponse, CallError> {
+        one_try!(self, CALL, next_manager_question(request))
+    }
+
+    async fn ask_manager(
+        &self,
+        lease: LeaseId,
+        item: ItemId,
+        step: v1::ManagerStep,
+    ) -> Result<v1::AskManagerResponse, CallError> {
+        let message = v1::AskManagerRequest {
+            lease: wire::some_id(lease),
+            item: item.0.to_vec().into(),
+            step: step.into(),
+        };
+        one_try!(self, CALL, ask_manager(message))
+    }
+
     async fn gather(
         &self,
         life: Life,

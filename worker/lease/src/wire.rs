@@ -323,6 +323,7 @@ pub fn restore_work(work: v1::RestoreWork) -> Result<RestoreWork, String> {
         allow_damage: work.allow_damage,
         is_repeated: work.is_repeated,
         excluded_disks: DiskPattern::parse_known(&work.exclude_disks),
+        origin: work.origin.unwrap_or_default(),
         machine: work.machine.map(machine::machine_target),
     })
 }

@@ -15,6 +15,10 @@ use crate::protocol::{ProviderError, Result};
 
 pub const PROVIDERS: &str = "/etc/tresor/providers";
 pub const OFFERS: &str = "/run/tresor/offers";
+/// Where packages install the shipped providers.
+const SHIPPED: &str = "/usr/lib/tresor/providers";
+/// Parts of the names of settings whose values stay out of logs.
+const SECRET_WORDS: [&str; 3] = ["password", "secret", "token"];
 /// The value of `program` for the built-in provider.
 pub(crate) const RBD: &str = "rbd";
 /// The exact diff of some TiB fits into this, and so does a checkpoint with VSS.
@@ -67,10 +71,7 @@ impl Config {
 
     /// A provider's text as one short line, without the secrets of its settings.
     pub(crate) fn redact(&self, text: &str) -> String {
-        let secrets = self
-            .settings
-            .iter()
-            .filter(|(key, _)| ["password", "secret", "token"].iter().any(|word| key.contains(word)));
+        let secrets = self.settings.iter().filter(|(key, _)| is_secret(key));
         let secrets = secrets
             .filter_map(|(_, value)| value.as_str())
             .filter(|secret| !secret.is_empty());
@@ -80,6 +81,37 @@ impl Config {
             .take(700)
             .collect()
     }
+}
+
+fn is_secret(key: &str) -> bool {
+    SECRET_WORDS.iter().any(|word| key.contains(word))
+}
+
+/// The text of a new provider's file. A value that reads as a boolean or an integer becomes one.
+#[doc(hidden)]
+pub fn file_text(program: &str, settings: &[(String, String)]) -> Result<String> {
+    if let Some((key, _)) = settings.iter().find(|(key, _)| is_secret(key)) {
+        let error = ProviderError::invalid(format!(
+            "the setting {key} is a secret, and others can see a command line"
+        ));
+        return Err(error.with_hint("write the provider's file yourself"));
+    }
+    let program = match program {
+        RBD => PathBuf::from(RBD),
+        _ if program.contains('/') => std::path::absolute(program)?,
+        _ => Path::new(SHIPPED).join(program),
+    };
+    let typed = |text: &str| {
+        let value = text.parse().map(toml::Value::Boolean).ok();
+        let value = value.or_else(|| text.parse().map(toml::Value::Integer).ok());
+        value.unwrap_or_else(|| text.into())
+    };
+    let settings = toml::Table::from_iter(settings.iter().map(|(key, text)| (key.clone(), typed(text))));
+    let file = toml::Table::from_iter([
+        (String::from("program"), program.display().to_string().into()),
+        (String::from("settings"), settings.into()),
+    ]);
+    Ok(file.to_string())
 }
 
 /// All providers in a directory.

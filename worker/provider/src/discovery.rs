@@ -10,9 +10,9 @@ use tresor_proto::v1;
 use tresor_worker_hypervisor::live::LiveConfig;
 use tresor_worker_lease::port::{Coordinator, Life};
 
-use crate::config;
 use crate::protocol::{ListedMachine, Result};
 use crate::session::Session;
+use crate::{config, manager};
 
 /// How soon the leader learns of a new provider, and a new leader of all.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
@@ -62,10 +62,10 @@ impl Discovery {
     }
 
     async fn list(self, order: v1::ListingOrder) {
-        let (begun, provider) = (Instant::now(), order.provider.clone());
+        let provider = order.provider.clone();
         let mut pause = LIST_PAUSE;
         match self.try_list(order).await {
-            Ok(()) => pause = pause.max(begun.elapsed() * LIST_PAUSE_FACTOR),
+            Ok(chosen) => pause = chosen,
             Err(error) => {
                 tracing::warn!(
                     provider,
@@ -83,8 +83,13 @@ impl Discovery {
         sleep(pause).await;
     }
 
-    async fn try_list(&self, order: v1::ListingOrder) -> Result<()> {
+    /// Returns the pause before the next listing.
+    async fn try_list(&self, order: v1::ListingOrder) -> Result<Duration> {
+        let begun = Instant::now();
         let session = Session::start(&self.host, &order.provider).await?;
+        if session.is_of_manager() && Box::pin(manager::serve(self, &order.provider, &session)).await? {
+            return Ok(Duration::ZERO);
+        }
         let machines = session.list(order.protected).await?;
         let listing = v1::ProviderListing {
             provider: order.provider,
@@ -110,7 +115,7 @@ impl Discovery {
                 }
             }
         }
-        Ok(())
+        Ok(LIST_PAUSE.max(begun.elapsed() * LIST_PAUSE_FACTOR))
     }
 }
 

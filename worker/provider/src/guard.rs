@@ -220,7 +220,7 @@ impl Process {
             .ok()
             .filter(|answer| answer["id"] == self.calls)
             .ok_or_else(nonsense)?;
-        for field in ["reason", "left_out", "warning", "warnings"] {
+        for field in ["reason", "left_out", "warning", "warnings", "refusal"] {
             if let Some(texts) = answer.get_mut(field) {
                 self.redact(texts);
             }

@@ -14,6 +14,7 @@ pub mod discovery;
 mod disk;
 pub mod guard;
 pub mod libvirt;
+mod manager;
 pub mod protocol;
 pub mod rbd;
 pub mod restore;

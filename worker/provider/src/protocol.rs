@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::manager::ExpectedDisk;
 use tresor_worker_hypervisor::live::LiveError;
 
 pub(crate) const VERSION: u32 = 1;
@@ -53,6 +54,37 @@ pub enum Request {
         name: String,
         disks: Vec<NewDisk>,
         files: BTreeMap<String, PathBuf>,
+        #[serde(flatten)]
+        terms: RestoreTerms,
+    },
+    Plan {
+        name: String,
+        disks: Vec<NewDisk>,
+        files: BTreeMap<String, PathBuf>,
+        #[serde(flatten)]
+        terms: RestoreTerms,
+    },
+    Changes {
+        cursor: Value,
+        missing: Vec<String>,
+        /// The token of each machine's hold.
+        held: BTreeMap<String, Value>,
+    },
+    Describe {
+        machine: String,
+    },
+    Hold {
+        machine: String,
+        hold: String,
+        purpose: HoldPurpose,
+    },
+    Release {
+        machine: String,
+        hold: String,
+        token: Value,
+    },
+    Authenticate {
+        token: String,
     },
     Finish {
         networks: BTreeMap<String, String>,
@@ -76,6 +108,29 @@ pub enum Request {
 pub enum RangeKind {
     Changed,
     Allocated,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum HoldPurpose {
+    Backup,
+    Restore,
+}
+
+/// What a manager needs to know about a restore, besides its name and its disks.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestoreTerms {
+    /// ◆ The tenant of the point's item, as the coordinator knows it. The point's own files may come from a hostile host.
+    pub owner: String,
+    /// The new name for each `KIND:OLD`. A network may have no kind.
+    pub maps: BTreeMap<String, String>,
+    /// The name is that of the item, so the machine may get its old name.
+    pub keeps_name: bool,
+    /// The user has chosen single disks.
+    pub is_partial: bool,
+    /// Names the job in all of its attempts.
+    pub job: String,
 }
 
 /// How `provider check` changes a disk.
@@ -117,6 +172,56 @@ pub struct ListedMachine {
     pub marks: Vec<String>,
     #[serde(default)]
     pub read_all_every: u32,
+}
+
+/// A machine as the provider of a manager describes it.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct ManagedMachine {
+    pub id: String,
+    pub name: String,
+    pub state: String,
+    pub domain: String,
+    pub host: String,
+    pub owner: String,
+    pub policy: String,
+    pub busy: String,
+    /// The hold that the platform has recorded for it.
+    pub hold: String,
+    pub bytes: u64,
+    pub disks: u32,
+    pub metadata: BTreeMap<String, String>,
+    pub expected_disks: Vec<ExpectedDisk>,
+    pub exclude_disks: Vec<String>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct ChangedMachines {
+    pub machines: Vec<ManagedMachine>,
+    #[serde(default)]
+    pub unlisted: Vec<String>,
+    pub cursor: Value,
+    #[serde(default)]
+    pub more: bool,
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct ManagerUser {
+    pub user: String,
+    pub name: String,
+    pub owner: String,
+    pub roles: Vec<String>,
+    pub only_reads: bool,
+    pub expires: String,
+}
+
+/// A provider's preview of a restore.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct RestorePreview {
+    /// Why the restore would fail; empty if nothing speaks against it.
+    pub refusal: String,
+    pub warnings: Vec<String>,
 }
 
 /// The disks of one instant. Relative paths begin in the offer's directory.

@@ -12,12 +12,25 @@ use tresor_worker_disk::qemu::{PrivateFolder, QemuError};
 use tresor_worker_disk::sink::{self, DiskSink, SinkError, SinkSpec};
 use tresor_worker_host::extent::Extent;
 use tresor_worker_hypervisor::live::LiveConfig;
+use tresor_worker_hypervisor::live::attached::DEFINITION;
 use tresor_worker_hypervisor::live::source::REQUEST_TIMEOUT;
 use tresor_worker_nbd::{NbdClient, NbdError, NbdOptions};
 
-use crate::protocol::{Access, NewDisk, ProviderError, Request, Result, Target};
+use crate::protocol::{Access, NewDisk, ProviderError, Request, RestorePreview, RestoreTerms, Result, Target};
 use crate::session::Session;
 use crate::trust::FILES;
+
+/// What a provider gets for a new machine.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct MachineSpec {
+    pub disks: Vec<NewDisk>,
+    /// The provider's own attachments of the point.
+    pub files: Vec<(String, Bytes)>,
+    /// libvirt's definition, if the point has one. Only the provider of a manager gets it.
+    pub definition: Option<Bytes>,
+    pub terms: RestoreTerms,
+}
 
 /// An unfinished machine. The provider removes it when its session ends.
 pub struct NewMachine {
@@ -30,36 +43,76 @@ pub struct NewMachine {
 impl NewMachine {
     /// `text` is `PROVIDER:NAME`, and `files` are the attachments of an offer.
     pub async fn create(host: &LiveConfig, text: &str, disks: &[NewDisk], files: &[(String, Bytes)]) -> Result<Self> {
-        let (provider, name) = split(text).map_err(ProviderError::invalid)?;
-        let mut new = Self {
-            session: Session::start(host, provider).await?,
-            disks: Vec::new(),
-            files: PrivateFolder::new()?,
+        let spec = MachineSpec {
+            disks: disks.to_vec(),
+            files: files.to_vec(),
+            ..MachineSpec::default()
         };
-        if let Err(error) = Box::pin(new.open(name, disks, files)).await {
+        Self::create_as(host, text, &spec).await
+    }
+
+    #[doc(hidden)]
+    pub async fn create_as(host: &LiveConfig, text: &str, spec: &MachineSpec) -> Result<Self> {
+        let (mut new, name) = Self::start(host, text).await?;
+        if let Err(error) = Box::pin(new.open(name, spec)).await {
             new.abandon().await;
             return Err(error);
         }
         Ok(new)
     }
 
-    async fn open(&mut self, name: &str, disks: &[NewDisk], attachments: &[(String, Bytes)]) -> Result<()> {
-        let (session, mut files) = (&self.session, BTreeMap::new());
+    /// `None` if the provider has no preview.
+    #[doc(hidden)]
+    pub async fn preview(host: &LiveConfig, text: &str, spec: &MachineSpec) -> Result<Option<RestorePreview>> {
+        let (new, name) = Self::start(host, text).await?;
+        if !new.session.has("plan") {
+            return Ok(None);
+        }
+        let request = Request::Plan {
+            name: name.to_owned(),
+            disks: spec.disks.clone(),
+            files: new.write_files(spec).await?,
+            terms: spec.terms.clone(),
+        };
+        new.session.parse("plan", &new.session.call(request).await?)
+    }
+
+    async fn start<'t>(host: &LiveConfig, text: &'t str) -> Result<(Self, &'t str)> {
+        let (provider, name) = split(text).map_err(ProviderError::invalid)?;
+        let new = Self {
+            session: Session::start(host, provider).await?,
+            disks: Vec::new(),
+            files: PrivateFolder::new()?,
+        };
+        Ok((new, name))
+    }
+
+    async fn write_files(&self, spec: &MachineSpec) -> Result<BTreeMap<String, PathBuf>> {
+        let mut files = BTreeMap::new();
+        let definition = spec.definition.clone().filter(|_| self.session.is_of_manager());
+        let definition = definition.map(|file| (DEFINITION.to_owned(), file));
+        for (at, (name, file)) in spec.files.iter().chain(&definition).enumerate() {
+            let name = plain_name(name.trim_start_matches(FILES), at, NAME_MAX);
+            tokio::fs::write(files.entry(name.clone()).or_insert(self.files.0.join(name)), file).await?;
+        }
+        Ok(files)
+    }
+
+    async fn open(&mut self, name: &str, spec: &MachineSpec) -> Result<()> {
+        let (session, disks) = (&self.session, &spec.disks);
         let invalid = |why: String| session.named(ProviderError::invalid(why));
         if !session.has("create") {
             return Err(invalid(String::from("it cannot restore")).with_hint("restore the disks to files with --to"));
         }
-        for (at, (name, file)) in attachments.iter().enumerate() {
-            let name = plain_name(name.trim_start_matches(FILES), at, NAME_MAX);
-            tokio::fs::write(files.entry(name.clone()).or_insert(self.files.0.join(name)), file).await?;
-        }
+        let files = self.write_files(spec).await?;
         let targets: Vec<Target> = session
             .get(
                 "disks",
                 Request::Create {
                     name: name.to_owned(),
-                    disks: disks.to_vec(),
+                    disks: disks.clone(),
                     files,
+                    terms: spec.terms.clone(),
                 },
             )
             .await?;

@@ -165,6 +165,23 @@ impl Session {
         Ok(machines)
     }
 
+    /// Makes one request that needs the platform.
+    pub async fn reach_platform(&self) -> Result<()> {
+        if !self.is_of_manager() {
+            return self.list(Vec::new()).await.map(drop);
+        }
+        let request = Request::Changes {
+            cursor: Value::Null,
+            missing: Vec::new(),
+            held: Default::default(),
+        };
+        self.call(request).await.map(drop)
+    }
+
+    pub(crate) fn is_of_manager(&self) -> bool {
+        self.has("changes")
+    }
+
     /// Finds a machine by its id or name.
     pub async fn find(&self, text: &str) -> Result<ListedMachine> {
         let mut found = self.list(vec![text.to_owned()]).await?;

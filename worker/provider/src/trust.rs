@@ -14,6 +14,8 @@ use crate::protocol::{Changes, DiskOffer, RANGES_MAX, Ranges};
 pub const RECORD: &str = "provider.json";
 /// The prefix of the attachments with an offer's files.
 pub const FILES: &str = "provider/";
+/// The attachment with what a manager knew of a VM that libvirt has backed up.
+pub const MANAGER_RECORD: &str = "provider/record.json";
 
 /// What the next backup must know of a point.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -196,6 +196,7 @@ impl<'a> Promotion<'a> {
             define::make_folder(durable::folder_of(&this.image(&disk.name)))?;
         }
         let restore = RestoreWork {
+            origin: tresor_proto::v1::RestoreOrigin::default(),
             excluded_disks: Vec::new(),
             point: this.point.point,
             item: vm.item,

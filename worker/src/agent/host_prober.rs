@@ -243,15 +243,19 @@ impl HostProber {
             .await?;
             // What this host's file systems say does not apply.
             plan.disks.iter_mut().for_each(|disk| disk.bytes_free = None);
-            let warnings = vec![String::from(
-                "the new name and the free space are checked only when the restore runs",
-            )];
-            return Ok(v1::RestorePlan {
+            let mut plan = v1::RestorePlan {
                 disks: plan.disks,
                 seconds: plan.seconds,
-                warnings,
                 ..Default::default()
-            });
+            };
+            match Box::pin(restore.preview(&reader, &manifest)).await {
+                Ok(Some(preview)) => (plan.refused, plan.warnings) = (preview.refusal, preview.warnings),
+                Ok(None) => plan.warnings.push(String::from(
+                    "the new name and the free space are checked only when the restore runs",
+                )),
+                Err(error) => refuse(&mut plan, &error, vault),
+            }
+            return Ok(plan);
         }
         let (to, format) = place_of(work)?;
         let mut placed = place_disks(disks, &to, format);

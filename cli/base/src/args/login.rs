@@ -23,7 +23,7 @@ pub struct LoginArgs {
 
     /// Get an admin token with the certificate of this host's coordinator. The audit trail records it, and it never
     /// counts as a second person. The login's default name is this-host
-    #[arg(long, conflicts_with_all = ["ca_fingerprint", "token_file", "sso"])]
+    #[arg(long, conflicts_with_all = ["ca_fingerprint", "token_file", "sso", "openstack"])]
     pub local: bool,
 
     /// With --local: the coordinator's directory [default: HOME/coordinator, else /var/lib/tresor/coordinator]
@@ -41,6 +41,15 @@ pub struct LoginArgs {
     /// The loopback port to which the provider redirects the browser; 0 means any
     #[arg(long, value_name = "PORT", default_value_t = 7425, requires = "sso")]
     pub sso_port: u16,
+
+    /// Sign in as a user of an OpenStack project, with a token of Keystone: that of --token-file or OS_TOKEN, or else a
+    /// new one from `openstack token issue`
+    #[arg(long, conflicts_with = "sso")]
+    pub openstack: bool,
+
+    /// With --openstack: the cloud's provider, if the cluster has several
+    #[arg(long, value_name = "NAME", requires = "openstack")]
+    pub provider: Option<String>,
 
     /// Save the login under this name [default: the cluster's name]
     #[arg(long, value_name = "NAME")]

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use tresor_vocabulary::values::MachineStanding;
 
 use super::common::parse_label;
-use super::provider::parse_provided;
+use super::provider::{parse_map, parse_provided, parse_provider_target};
 
 /// Options that apply only to disks given as files. The worker finds a VM's disks by itself.
 const OF_FILES: [&str; 6] = [
@@ -75,10 +75,17 @@ impl MachineArgs {
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("vm").args(["machine", "provider"]).multiple(true))]
 pub struct NewMachineArgs {
-    /// Let a provider create this machine, such as new RBD images. With --machine, the libvirt VM uses these images
-    #[arg(long, value_name = "PROVIDER:NAME", value_parser = parse_provided)]
+    /// Let a provider create this machine, such as new RBD images or a server of OpenStack. Without NAME, it is named
+    /// after its item. With --machine, the libvirt VM uses these images
+    #[arg(long, value_name = "PROVIDER[:NAME]", value_parser = parse_provider_target)]
     #[arg(conflicts_with_all = ["to", "format", "overwrite", "in_place", "allow_damage", "start_now", "all_of"])]
     pub provider: Option<String>,
+
+    /// With --provider: use NEW in place of the point's OLD, such as flavor:small=m1.small; may be repeated
+    #[arg(long = "map", value_name = "KIND:OLD=NEW", value_parser = parse_map, requires = "provider")]
+    #[arg(conflicts_with = "machine")]
+    pub maps: Vec<(String, String)>,
+
     /// Also define this VM in libvirt, with the restored disks in the directory PATH: NAME or HOST:NAME. It gets a new
     /// UUID and new MAC addresses, and is not started. Without --to, the disks go into /var/lib/libvirt/images/NAME.
     /// For several points: HOST, and each VM gets the name of its item

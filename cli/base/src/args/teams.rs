@@ -68,9 +68,13 @@ pub enum SignInVerb {
     },
     /// Gives a role to a group of the provider
     Allow {
-        /// The group, as the claim lists it
+        /// The group, as the claim lists it. With --provider, a role of that platform
         #[arg(value_name = "GROUP")]
         group: String,
+        /// Admit the users of this provider's platform, such as OpenStack. Each gets only the items of the own project.
+        /// The group is then shown as PROVIDER:GROUP
+        #[arg(long, value_name = "NAME")]
+        provider: Option<String>,
         /// The role of its members
         #[arg(long, value_name = "ROLE", value_parser = word_of(ROLES))]
         role: String,

@@ -40,6 +40,11 @@ pub(super) struct ItemOutput {
     pub(super) key_access: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     suspect: Option<String>,
+    /// The provider of the platform that manages its machine, and why that platform has ended its protection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    manager: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retired: Option<String>,
     /// How the guest is quiesced at the start of a backup. `mounts` and `hook` belong to this setting.
     freeze: Option<String>,
     mounts: Vec<String>,
@@ -106,6 +111,8 @@ impl From<v1::Item> for ItemOutput {
             changes_since: some(item.changes_since),
             key_access: some(item.key_access),
             suspect: some(item.suspect),
+            manager: some(item.manager),
+            retired: some(item.retired),
             freeze: some(machine.freeze),
             mounts: machine.mounts,
             hook: some(machine.hook),
@@ -210,6 +217,8 @@ impl ItemOutput {
             ("freeze", held),
             ("key access", text(&self.key_access)),
             ("suspect", text(&self.suspect)),
+            ("manager", text(&self.manager)),
+            ("retired", text(&self.retired)),
             ("read in full", read_in_full),
             ("host", text(&self.host)),
             ("workers", labels(&self.worker_labels)),

@@ -78,6 +78,7 @@ pub(super) async fn sign_in(app: &App, cluster: &Cluster, port: u16) -> Result<S
             redirect_uri,
             code,
             code_verifier,
+            ..Default::default()
         })
         .await?
         .token)

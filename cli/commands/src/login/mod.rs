@@ -1,6 +1,7 @@
 //! `tresor login` and `tresor logout`.
 
 mod browser;
+mod keystone;
 
 use std::path::PathBuf;
 
@@ -44,12 +45,13 @@ pub async fn login(app: &App, args: LoginArgs) -> Result<Answer, CliError> {
     // Authenticate the cluster before asking for the token.
     let patience = app.settings.cluster_patience.value;
     let met = meet(&addresses, pinned, patience, &app.screen).await.doing(doing)?;
-    let token = if args.sso {
+    let token = if args.sso || args.openstack {
         let cluster = Cluster::members(&list(&addresses), &met, &addresses, None, patience, &app.screen)?;
-        let text = Box::pin(browser::sign_in(app, &cluster, args.sso_port))
-            .await
-            .doing(doing)?;
-        parse_token(&text).map_err(|why| usage(why.to_string()))?
+        let text = match args.openstack {
+            true => Box::pin(keystone::sign_in(&cluster, &args)).await,
+            false => Box::pin(browser::sign_in(app, &cluster, args.sso_port)).await,
+        };
+        parse_token(&text.doing(doing)?).map_err(|why| usage(why.to_string()))?
     } else {
         token(app, &args)?
     };

@@ -44,6 +44,8 @@ struct MachineOutput {
     source_problem: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     restored_from: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tag_problem: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -68,6 +70,7 @@ impl From<v1::Machine> for MachineOutput {
             rule: some(machine.rule),
             also_on: machine.also_on,
             source_problem: some(machine.source_problem),
+            tag_problem: some(machine.tag_problem),
             restored_from: some(machine.restored_from),
         }
     }
@@ -196,6 +199,7 @@ fn notes(machine: &MachineOutput) -> Vec<String> {
     if !machine.also_on.is_empty() {
         notes.push(format!("{name} is also defined on {}", machine.also_on.join(", ")));
     }
+    notes.extend(machine.tag_problem.iter().map(|problem| format!("{name}: {problem}")));
     if let Some(problem) = &machine.source_problem {
         notes.push(format!(
             "{name} is not backed up, because {problem}; see `tresor item locate --help`"

@@ -37,6 +37,9 @@ struct RestoreOutput {
     machine: Option<String>,
     /// None if the cluster no longer has the details.
     disks: Option<Vec<DiskOutput>>,
+    /// The provider's id of the machine that it has created.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    created: Option<String>,
     bytes_read: u64,
     bytes_logical: u64,
     requests: Requests,
@@ -126,7 +129,13 @@ async fn request(
     });
     let of_machine = machine.as_ref().and_then(|(host, _)| host.clone());
     let folder = machine.as_ref().map(|(_, name)| machine_folder(name));
-    let provider = args.machine.provider.clone().unwrap_or_default();
+    let point = named_point(app, cluster, point).await?;
+    let mut provider = args.machine.provider.clone().unwrap_or_default();
+    if !provider.is_empty() && !provider.contains(':') {
+        let found = cluster.get_point(&point).await;
+        let found = found.doing(|| format!("could not find {}", human::plain(&point)))?;
+        provider = format!("{provider}:{}", found.item_name);
+    }
     // The cluster fills in the item's own target. A limited role may name no other.
     let is_limited = async || {
         Ok::<_, CliError>(
@@ -149,10 +158,10 @@ async fn request(
         (false, None) => (args.worker.clone().unwrap_or_default(), String::new()),
     };
     // A machine without a name is the provider's own.
-    let machine = machine.or((args.machine.start || !args.machine.networks.is_empty()).then_some((None, "")));
+    let machine = machine.or(has_provider_options(args).then_some((None, "")));
     let common = common(args);
     Ok(StartRestoreRequest {
-        point: named_point(app, cluster, point).await?,
+        point,
         disk,
         host,
         path,
@@ -160,6 +169,11 @@ async fn request(
         machine: machine.map(|(_, name)| machine_target(args, name)),
         ..common
     })
+}
+
+/// Whether a restore through a provider needs a machine without a name, which carries these options.
+pub(super) fn has_provider_options(args: &RestoreArgs) -> bool {
+    args.machine.start || !args.machine.networks.is_empty() || !args.machine.maps.is_empty()
 }
 
 /// The request fields that do not depend on the point.
@@ -187,7 +201,13 @@ pub(super) fn machine_target(args: &RestoreArgs, name: &str) -> MachineTarget {
     MachineTarget {
         name: name.to_owned(),
         same_identity: args.machine.same_identity,
-        networks: args.machine.networks.iter().cloned().collect(),
+        networks: args
+            .machine
+            .networks
+            .iter()
+            .chain(&args.machine.maps)
+            .cloned()
+            .collect(),
         start: args.machine.start || args.machine.start_now,
     }
 }
@@ -265,6 +285,10 @@ fn shown(job: Job, (host, path): (String, String), machine: Option<String>) -> R
         damage: Vec::new(),
     };
     RestoreOutput {
+        created: job
+            .report
+            .as_ref()
+            .and_then(|report| some(report.created_machine.clone())),
         rolled_back: job
             .report
             .as_ref()

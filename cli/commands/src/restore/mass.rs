@@ -16,7 +16,7 @@ use tresor_vocabulary::ids::{hex, random_bytes};
 use tresor_vocabulary::values::JobState;
 
 use super::all_of::RestoreOmissions;
-use super::cluster::{common, machine_target};
+use super::cluster::{common, has_provider_options, machine_target};
 use super::several::{PointToRestore, RefusedRestore, not_begun};
 use crate::mass_restore::wait::Restores;
 use crate::mass_restore::{self, output};
@@ -52,10 +52,14 @@ pub(super) async fn request(
         tenant: args.tenant.clone().unwrap_or_default(),
         at: at.transpose()?.map(|at| at.to_string()).unwrap_or_default(),
         last_clean: args.last_clean,
-        hosts: hosts_of(cluster, hosts).await?,
+        hosts: match hosts {
+            "" if args.machine.provider.is_some() => Vec::new(),
+            _ => hosts_of(cluster, hosts).await?,
+        },
         restore: Some(StartRestoreRequest {
             path: folder.to_owned(),
-            machine: args.machine.machine.as_ref().map(|_| machine_target(args, "")),
+            provider: args.machine.provider.clone().unwrap_or_default(),
+            machine: (args.machine.machine.is_some() || has_provider_options(args)).then(|| machine_target(args, "")),
             ..common(args)
         }),
         preview_id: hex(&random_bytes::<8>()),

@@ -66,8 +66,12 @@ pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliErro
             hint,
         ));
     };
-    if args.machine.provider.is_some() {
-        return Err(CliError::usage("--provider goes with one point"));
+    let provider = args.machine.provider.as_ref();
+    if provider.is_some_and(|provider| provider.contains(':') || args.machine.machine.is_some()) {
+        return Err(CliError::usage_hint(
+            "--provider goes with one point if it names a machine, or stands beside --machine",
+            "for several items, give only the provider's name",
+        ));
     }
     if !args.disks.is_empty() {
         return Err(CliError::usage("--disk goes with one point"));
@@ -75,7 +79,10 @@ pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliErro
 
     let of_machine = args.machine.machine.clone().filter(|_| !cluster.is_of_home());
     let otherwise = args.machine.machine.as_ref().map(|_| IMAGES.to_owned());
-    let (host, folder) = place(&cluster, args, of_machine, otherwise).await?;
+    let (host, folder) = match provider {
+        Some(_) => (args.worker.clone().unwrap_or_default(), String::new()),
+        None => place(&cluster, args, of_machine, otherwise).await?,
+    };
     let chooses_points = args.at.is_some() || args.last_clean;
     let RestoreSelection {
         wanted,
@@ -90,8 +97,12 @@ pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliErro
     };
     let request = mass::request(app, &cluster, args, (&host, &folder), &wanted).await?;
     // These requests have the released output, and older coordinators can serve them.
-    let is_released =
-        !request.all && request.hosts.len() == 1 && !chooses_points && args.labels.is_empty() && args.tenant.is_none();
+    let is_released = provider.is_none()
+        && !request.all
+        && request.hosts.len() == 1
+        && !chooses_points
+        && args.labels.is_empty()
+        && args.tenant.is_none();
     let singles = single_requests(args, (&host, &folder), wanted);
     let has_items = request.all || !singles.is_empty();
     if args.dry_run && (is_released || !has_items) {

@@ -88,6 +88,7 @@ fn writes(of: PreviewInput<'_>, host: &str, disks: &[v1::DiskPlan]) -> String {
     match (of.way, disks.len()) {
         (RestoreMode::Over, 0) => format!("Into its own disks on {host}"),
         (RestoreMode::Over, some) => format!("Into {} on {host}", many(some as u64, "disk")),
+        (RestoreMode::Managed, _) => format!("New volumes in {host}"),
         (_, 0) => format!("New files on {host}"),
         (_, some) => format!("{} on {host}:", many(some as u64, "new file")),
     }
@@ -98,6 +99,7 @@ fn then(of: PreviewInput<'_>, host: &str) -> String {
     let target = of.requests.first().and_then(|request| request.machine.as_ref());
     match (of.way, target) {
         (RestoreMode::Over, _) => format!("Start {name} again when the job is done."),
+        (RestoreMode::Managed, _) => format!("{host} starts a new server at once. A single volume is not attached."),
         (_, None) => String::from("The new files are not attached to any VM."),
         (_, Some(target)) => {
             let start = match (target.start, of.requests.iter().any(|request| request.start_now)) {
@@ -119,7 +121,10 @@ fn then(of: PreviewInput<'_>, host: &str) -> String {
 /// `plan` is none until a worker has inspected the target.
 pub(super) fn sketch(of: PreviewInput<'_>, plan: Option<&v1::RestorePlan>, clock: &Clock) -> RestorePlanView {
     let spec = of.item.spec.clone().unwrap_or_default();
-    let host = of.requests.first().map_or("", |request| request.host.as_str());
+    let host = match of.way {
+        RestoreMode::Managed => &of.item.manager,
+        _ => of.requests.first().map_or("", |request| request.host.as_str()),
+    };
     let disks = plan.map_or(&[][..], |plan| plan.disks.as_slice());
     let sum = |part: fn(&v1::DiskPlan) -> u64| -> u64 { disks.iter().map(part).sum() };
     let there: Vec<&v1::DiskPlan> = disks.iter().filter(|disk| disk.exists).collect();
@@ -142,7 +147,11 @@ pub(super) fn sketch(of: PreviewInput<'_>, plan: Option<&v1::RestorePlan>, clock
             ),
         },
         writes: writes(of, host, disks),
-        files: disks.iter().map(|disk| disk.path.clone()).collect(),
+        files: disks
+            .iter()
+            .filter(|_| of.way != RestoreMode::Managed)
+            .map(|disk| disk.path.clone())
+            .collect(),
         devices: plan
             .iter()
             .flat_map(|plan| &plan.devices)

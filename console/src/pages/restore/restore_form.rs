@@ -19,6 +19,8 @@ pub(in crate::pages) enum RestoreMode {
     Machine,
     /// Overwrites the item's disks or VM.
     Over,
+    /// To a new machine that the item's manager creates.
+    Managed,
 }
 
 impl RestoreMode {
@@ -27,6 +29,7 @@ impl RestoreMode {
             Self::Files => "files",
             Self::Machine => "machine",
             Self::Over => "over",
+            Self::Managed => "managed",
         }
     }
 }
@@ -57,7 +60,9 @@ pub(in crate::pages) fn is_machine(item: &v1::Item) -> bool {
 }
 
 pub(in crate::pages) fn usual_way(item: &v1::Item) -> RestoreMode {
-    if is_machine(item) {
+    if !item.manager.is_empty() {
+        RestoreMode::Managed
+    } else if is_machine(item) {
         RestoreMode::Machine
     } else {
         RestoreMode::Files
@@ -93,9 +98,14 @@ impl RestoreForm {
     /// `usual` is the default mode.
     pub(in crate::pages) fn read(fields: &Fields, usual: RestoreMode) -> Result<Self, PageError> {
         let text = |name: &str| fields.get(name).trim().to_owned();
-        let way = [RestoreMode::Files, RestoreMode::Machine, RestoreMode::Over]
-            .into_iter()
-            .find(|way| way.word() == fields.get("where"));
+        let way = [
+            RestoreMode::Files,
+            RestoreMode::Machine,
+            RestoreMode::Over,
+            RestoreMode::Managed,
+        ]
+        .into_iter()
+        .find(|way| way.word() == fields.get("where"));
         let disk = if fields.is("what", "disk") {
             text("disk")
         } else {
@@ -123,6 +133,7 @@ impl RestoreForm {
         let name = item.spec.as_ref().map_or("", |spec| spec.name.as_str());
         Self {
             way: match self.way {
+                RestoreMode::Machine if !item.manager.is_empty() => RestoreMode::Managed,
                 RestoreMode::Machine if is_machine(item) => RestoreMode::Machine,
                 _ => RestoreMode::Files,
             },
@@ -164,7 +175,7 @@ impl RestoreForm {
             decrypt: self.decrypt,
             ..v1::StartRestoreRequest::default()
         };
-        if common.host.is_empty() {
+        if common.host.is_empty() && self.way != RestoreMode::Managed {
             let hint = "`tresor worker list` shows the hosts";
             return Err(PageError::refused(Kind::Invalid, "no host is chosen", hint));
         }
@@ -200,6 +211,17 @@ impl RestoreForm {
                 machine: Some(machine(self.same_identity)),
                 start_now: self.start == "now",
                 ..into_folder
+            }],
+            // The cluster chooses a worker that has the provider.
+            RestoreMode::Managed => vec![v1::StartRestoreRequest {
+                provider: format!("{}:{}", item.manager, machine(false).name),
+                host: String::new(),
+                disk: self.disk.clone(),
+                machine: (!self.networks.is_empty()).then(|| v1::MachineTarget {
+                    networks: self.networks.clone(),
+                    ..Default::default()
+                }),
+                ..common.clone()
             }],
             // A rollback keeps the VM's definition, and leaves its start to a person.
             RestoreMode::Over if is_machine(item) && self.keeps_definition() => vec![v1::StartRestoreRequest {
@@ -262,7 +284,15 @@ pub(in crate::pages) fn command(request: &v1::StartRestoreRequest, point: &str) 
     if !request.format.is_empty() {
         add("format", &request.format);
     }
-    if let Some(machine) = &request.machine {
+    if !request.provider.is_empty() {
+        add("provider", &request.provider);
+        for (old, new) in request.machine.iter().flat_map(|machine| &machine.networks) {
+            add(
+                if old.contains(':') { "map" } else { "network" },
+                &format!("{old}={new}"),
+            );
+        }
+    } else if let Some(machine) = &request.machine {
         add("machine", &format!("{}:{}", request.host, machine.name));
         for (old, new) in &machine.networks {
             add("network", &format!("{old}={new}"));

@@ -50,6 +50,7 @@ pub struct Services {
     pub(crate) traces: Arc<Traces>,
     /// Pending host probes.
     pub(crate) looks: Arc<HostProbes>,
+    pub(crate) manager_questions: Arc<super::manager_questions::ManagerQuestions>,
     pub(crate) resources: Arc<super::resources::Resources>,
     pub(crate) previews: Arc<super::admin::mass_restores::PreviewAnswers>,
     /// The digest of the connections that each worker uses, by its last heartbeat.
@@ -92,6 +93,7 @@ impl Services {
             turn: Arc::default(),
             traces: Arc::default(),
             looks: Arc::default(),
+            manager_questions: Arc::default(),
             resources: Arc::default(),
             previews: Arc::default(),
             connection_digests: Arc::default(),

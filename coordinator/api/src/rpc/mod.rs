@@ -31,6 +31,7 @@ mod join;
 pub mod key_loans;
 mod lent_keys;
 mod login_throttle;
+mod manager_questions;
 pub mod metrics;
 mod own_disk;
 mod page;

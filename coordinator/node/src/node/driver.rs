@@ -441,6 +441,7 @@ impl<T: Tables> Driver<T> {
                     let expired = pass::expired_points(state, plans, cursor, at);
                     commands.extend(pass::spare_read(presence, expired));
                     commands.extend(rules::due(state, presence, at));
+                    commands.extend(tresor_coordinator_leader::managers::due(state, presence, now.ms));
                     commands.extend(backup_copies::due(state, plans, presence, at));
                     commands.extend(departures::forget_vanished(state, presence, at, now.ms));
                     commands.extend(tresor_coordinator_leader::drills::due(

@@ -211,6 +211,7 @@ impl State {
     fn move_settings(&mut self, source: ItemId, target: ItemId) {
         let location = self.locations.get(&source).cloned();
         let vm_moves = self.vm_moves.get(&source).cloned();
+        let managed = self.managed.get(&source).cloned();
         let excluded = self.excluded_disks(source).to_vec();
         // The dirty bitmaps belong to the old item, so the next backup reads all disks.
         let machine = self.machines.get(&source).map(|row| Machine {
@@ -222,6 +223,9 @@ impl State {
         self.set_excluded_disks(target, &excluded);
         if let Some(location) = location {
             self.locations.insert(target, location);
+        }
+        if let Some(managed) = managed {
+            self.managed.insert(target, managed);
         }
         if let Some(vm_moves) = vm_moves {
             self.vm_moves.insert(target, vm_moves);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tresor_vocabulary::ids::{ItemId, JobId, PointId};
+use tresor_vocabulary::provider::TARGET;
 use tresor_vocabulary::targets::folder_name;
 
 use crate::command::{MachineTarget, RestoreTarget, Work};
@@ -16,7 +17,7 @@ use crate::work::{InstantRestoreJob, MachineRestoreJob, RestoreJob};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MassOptions {
-    /// Each item gets a directory in this one.
+    /// Each item gets a directory in this one. It may also name a provider, as a restore's path does.
     pub folder: String,
     /// As in [`RestoreTarget`].
     pub format: String,
@@ -35,13 +36,21 @@ impl MassOptions {
         self.overwrite || self.in_place
     }
 
+    /// The provider that creates each item, if one does.
+    pub fn provider(&self) -> Option<&str> {
+        self.folder.strip_prefix(TARGET)
+    }
+
     pub fn starts_vms(&self) -> bool {
         self.machine.as_ref().is_some_and(|machine| machine.start)
     }
 
-    /// The directory of an item with this name. It is a directory also for one disk.
+    /// The directory of an item with this name. It is a directory also for one disk. With a provider, it is the new machine.
     pub fn path(&self, name: &str) -> String {
-        format!("{}/{}/", self.folder.trim_end_matches('/'), folder_name(name))
+        match self.provider() {
+            None => format!("{}/{}/", self.folder.trim_end_matches('/'), folder_name(name)),
+            Some(provider) => format!("{TARGET}{provider}:{name}"),
+        }
     }
 
     /// The job of an item on a host. `None` if the item has no point.
@@ -54,7 +63,13 @@ impl MassOptions {
             overwrite: self.overwrite,
             in_place: self.in_place,
         };
-        let (name, host) = (name.clone(), host.to_owned());
+        // A machine without a name is the provider's own.
+        let name = if self.provider().is_none() {
+            name.clone()
+        } else {
+            String::new()
+        };
+        let host = host.to_owned();
         let machine = self.machine.clone().filter(|_| !item.is_disks_only);
         Some(match machine.map(|machine| MachineTarget { name, ..machine }) {
             None => Work::Restore(RestoreJob { point, host, target }),

@@ -107,7 +107,12 @@ impl JobKind for MachineRestoreJob {
     }
 
     fn admit(&self, state: &State, spec: &JobSpec) -> Result<(), Refusal> {
-        check_machine_target(&self.target, &self.machine)?;
+        // A provider's own machine may be one disk, and still need maps.
+        let mut target = self.target.clone();
+        if state.has_damage_tables() && self.machine.name.is_empty() {
+            target.disk.clear();
+        }
+        check_machine_target(&target, &self.machine)?;
         state.check_restore(self.point, &self.host, &self.target, spec)
     }
 
@@ -262,6 +267,15 @@ impl RestoreTarget {
             allow_damage: format.allows_damage,
             allow_backing: stored_texts::allows_backing(&self.format),
             rollback: None,
+            origin: self.provider().map(|_| v1::RestoreOrigin {
+                owner: state.owner_at_manager(point.item).unwrap_or_default().to_owned(),
+                item_name: state
+                    .items
+                    .get(&point.item)
+                    .map(|row| row.spec.name.clone())
+                    .unwrap_or_default(),
+                hold: String::new(),
+            }),
             is_repeated: false,
             overwrite: self.overwrite,
             in_place: self.in_place,
@@ -274,6 +288,10 @@ impl RestoreTarget {
 fn granted(grant: &Grant<'_>, work: v1::RestoreWork) -> v1::RestoreWork {
     v1::RestoreWork {
         is_repeated: grant.state.is_restore_repeated(grant.session.job),
+        origin: work.origin.map(|origin| v1::RestoreOrigin {
+            hold: grant.state.hold_name(grant.session.job),
+            ..origin
+        }),
         ..work
     }
 }

@@ -75,6 +75,7 @@ impl RollbackJob {
             safety_manifest: safety_manifest.into(),
             obstacle: self.obstacle(state, vault, item).unwrap_or_default(),
             term: state.term_of(item),
+            is_managed: state.managed(item).is_some(),
         };
         Ok(v1::RestoreWork {
             rollback: Some(rollback),

@@ -62,6 +62,7 @@ fn why(vault: &str, store: &str, condition: Condition) -> String {
         Reason::SourceUnconfirmed => {
             "a source worker has reported the VM as its own, and nobody has confirmed that".into()
         }
+        Reason::SourceUnchecked => "the manager of the VM has not confirmed that the newest point has all disks".into(),
         Reason::SourceDisputed => "two hosts may have the VM's current disks".into(),
         Reason::StoreHasPoint => format!("{store} has the newest point"),
         Reason::StoreLost => format!("{store} no longer has the vault"),
@@ -130,6 +131,13 @@ fn cure_lacking_disks(state: &State, item: &Item) -> String {
         Finding::Lacking(disk) if disk.is_unreadable => Some(disk),
         _ => None,
     }));
+    if let Some(disk) = unreadable.iter().find(|disk| disk.is_undefined) {
+        return format!(
+            "The host does not define {}. Let the manager start the VM anew, then run: tresor backup --item {}",
+            disk.label(),
+            name_in_command(state, item)
+        );
+    }
     match id.filter(|_| !unreadable.is_empty()) {
         Some(id) => format!(
             "Protect {} as an item, or run: {}",
@@ -199,6 +207,7 @@ fn cure(state: &State, item: &Item, condition: Condition) -> String {
         Reason::NoPoint | Reason::PointDamaged | Reason::BackupLate | Reason::SourceChanged => {
             format!("Run: tresor backup --item {name}")
         }
+        Reason::SourceUnchecked => format!("Once the manager answers, run: tresor backup --item {name}"),
         Reason::SourceIncomplete => cure_lacking_disks(state, item),
         Reason::BackupFailed => format!("Solve the error, then run: tresor backup --item {name}"),
         Reason::QuotaReached => format!("Keep fewer points, or ask an admin to run: tresor vault quota {vault} 10TiB"),

@@ -144,6 +144,7 @@ fn unfit(workers: &[(String, Unfit)]) -> Vec<String> {
         Unfit::Host(wanted) => (6, format!("do not run on {wanted}, where the disks are")),
         Unfit::Provider(name) => (6, format!("do not have the provider {name}")),
         Unfit::OtherCopy(problem) => (5, format!("have a copy of the VM that may be outdated: {problem}")),
+        Unfit::Manager(why) => (0, format!("wait for the manager of the VM: {why}")),
         Unfit::Maintenance => (0, String::from("run maintenance, and have no room beside it")),
         Unfit::NoMaintenance => (5, String::from("have the label tresor.maintenance=off")),
         Unfit::Ephemeral => (6, String::from("are ephemeral, so they host no VM")),

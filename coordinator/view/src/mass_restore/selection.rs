@@ -14,6 +14,7 @@ use tresor_coordinator_state::mass_restores::MASS_ITEMS_MAX;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId, PolicyId};
 use tresor_vocabulary::targets::folder_name;
+use tresor_vocabulary::values::Retirement;
 
 use crate::error::{RequestError, found};
 use crate::{convert, fields, intruder, resolve};
@@ -240,6 +241,37 @@ fn drop_duplicate_vms(state: &State, selection: &mut Selection) {
     });
 }
 
+/// Leaves out the machines that their manager had deleted by `at`, and those whose name a later machine has taken.
+fn drop_deleted_machines(state: &State, at: Option<Time>, selection: &mut Selection) {
+    let row_of = |chosen: &ChosenItem| state.managed(state.source_of(chosen.item).unwrap_or(chosen.item));
+    let rank = |chosen: &ChosenItem| chosen.point.as_ref().ok().and_then(|point| state.rank(*point));
+    let mut newest = BTreeMap::new();
+    for (chosen, row) in selection
+        .items
+        .iter()
+        .filter_map(|chosen| Some((chosen, row_of(chosen)?)))
+    {
+        let known = newest.entry((&row.owner, &row.name)).or_default();
+        *known = rank(chosen).max(*known);
+    }
+    selection.items.retain(|chosen| {
+        let Some(row) = row_of(chosen).filter(|row| row.retired() == Some(Retirement::Deleted)) else {
+            return true;
+        };
+        let why = if at.is_some_and(|at| row.retired_at < at) {
+            "its machine was deleted before that time"
+        } else if rank(chosen) < newest[&(&row.owner, &row.name)] {
+            "a later machine has its name"
+        } else {
+            return true;
+        };
+        selection
+            .warnings
+            .push(format!("item {} is left out: {why}", chosen.name));
+        false
+    });
+}
+
 /// Names can collide across vaults or after truncation. The later one then begins with its point's id.
 fn make_names_unique(items: &mut [ChosenItem]) {
     let mut taken = BTreeSet::new();
@@ -303,6 +335,7 @@ pub fn select(state: &State, request: &v1::MassRestoreRequest) -> Result<Selecti
     }
     if request.all {
         drop_duplicate_vms(state, &mut selection);
+        drop_deleted_machines(state, at, &mut selection);
     }
     let points = selection.items.iter().filter_map(|chosen| chosen.point.clone().ok());
     let suspect = Vec::from_iter(points.filter_map(|point| intruder::suspect_point(state, point)));

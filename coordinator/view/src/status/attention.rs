@@ -74,6 +74,7 @@ pub(super) fn told(seen: ClusterView<'_>, items: &Items) -> Vec<Warning> {
     tell(WarningTopic::Host, &|said| hosts_away(seen, items, said));
     tell(WarningTopic::Cluster, &|said| machines(seen, said));
     tell(WarningTopic::Cluster, &|said| disks(seen, said));
+    tell(WarningTopic::Cluster, &|said| super::managers::warn(seen, said));
     tell(WarningTopic::Cluster, &|said| unfinished::sentences(seen, said));
     tell(WarningTopic::Vault, &|said| unfinished::backups(seen, said));
     tell(WarningTopic::Wait, &|said| waiting(seen, said));

@@ -80,6 +80,12 @@ pub fn name(definition: &Element) -> Option<&'static str> {
     Some(of(definition, &Domain::of(definition).ok()?)?.name)
 }
 
+/// Whether Nova has made this image to start a broken VM from.
+#[doc(hidden)]
+pub fn is_rescue_image(image: &str) -> bool {
+    image.ends_with("disk.rescue")
+}
+
 /// Keeps a restored copy of a managed VM from passing for the manager's own.
 pub(super) fn mark_unmanaged(definition: &mut Element) {
     if named_in(definition).is_none() {

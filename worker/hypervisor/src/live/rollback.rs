@@ -13,6 +13,9 @@ use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::disk_record::{DiskRecord, pair};
 use tresor_vocabulary::exclusion::DiskPattern;
+use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::ids::MachineId;
+use tresor_vocabulary::manager::ExpectedDisk;
 use tresor_worker_disk::sink::{DiskAccess, SinkError};
 use tresor_worker_disk::source::{self, DiskFormat, DiskSource};
 use tresor_worker_disk::unfinished::{Mark, SECTOR};
@@ -25,6 +28,7 @@ use tresor_worker_pipeline::restore::{Existing, PlacedDisk, Target, changed_clus
 use super::attached::{STAMPS, STATE_FILES, VmAttachments, state_files, state_path};
 use super::devices::{self, Destination};
 use super::domain::{Domain, DomainDisk};
+use super::hypervisor::VmRunState;
 use super::offline_backup::{OfflineDisk, is_plain_raw, locate, open_disk_or_rbd};
 use super::plan::left_out;
 use super::secrets::{self, VmSecrets};
@@ -63,6 +67,8 @@ pub struct Rollback<'p> {
     targets: Vec<String>,
     /// The state of the firmware and the TPM, with the VM's paths.
     files: Vec<(PathBuf, Vec<u8>)>,
+    /// Its manager keeps the VM off, and the rollback leaves the definition alone.
+    is_held: bool,
     pub warnings: Vec<String>,
 }
 
@@ -71,18 +77,20 @@ pub type PresentState = (Vec<BackupDisk>, Vec<(String, bytes::Bytes)>);
 
 impl<'p> Rollback<'p> {
     /// Pairs the point's disks with the present ones, and checks that each can be written. It changes nothing.
+    ///
+    /// ◆ With `is_held`, the caller must have the VM's manager hold it before anything is written.
     pub async fn prepare(
         config: MachineConfig,
         (reader, point): (&VaultReader, &'p Manifest),
         name: &str,
         patterns: &[DiskPattern],
+        is_held: bool,
     ) -> Result<Self, RollbackError> {
         let (_, then, _) = define::definition(reader, point).await?;
         let refused = |error: LiveError| RollbackError::Refused(error.into());
-        if !define::check_room(&config, then.machine, name, true)
+        if !has_stopped_vm(&config, then.machine, name, is_held)
             .await
             .map_err(refused)?
-            .has_old_vm
         {
             return Err(RollbackError::Obstacle(format!("this host does not have VM {name}")));
         }
@@ -105,6 +113,7 @@ impl<'p> Rollback<'p> {
             access: Vec::new(),
             targets: Vec::new(),
             files: Vec::new(),
+            is_held,
             warnings: Vec::new(),
         };
         let pairs = pair(&before.disks, &this.record.disks);
@@ -123,6 +132,17 @@ impl<'p> Rollback<'p> {
         this.check_disks().await?;
         this.place_state(reader, point, &then).await?;
         Ok(this)
+    }
+
+    async fn check_stopped(&self) -> Result<(), LiveError> {
+        has_stopped_vm(&self.config, self.domain.machine, &self.domain.name, self.is_held)
+            .await
+            .map(drop)
+    }
+
+    /// A volume of the VM's definition that its manager does not list.
+    pub fn unexpected_disk(&self, expected: &[ExpectedDisk]) -> Option<&str> {
+        Some(&self.record.unexpected_volume(expected)?.target)
     }
 
     fn present(&self) -> impl Iterator<Item = (&Element, &DomainDisk)> {
@@ -381,8 +401,8 @@ impl<'p> Rollback<'p> {
 
     /// ◆ A new generation id tells Windows that the VM was rolled back. It comes before the disks, because it never harms.
     pub async fn begin(&self) -> Result<(), LiveError> {
-        define::check_room(&self.config, self.domain.machine, &self.domain.name, true).await?;
-        if self.definition.child("genid").is_some() {
+        self.check_stopped().await?;
+        if self.definition.child("genid").is_some() && !self.is_held {
             self.config.hypervisor.define(&self.renewed()).await?;
         }
         Ok(())
@@ -390,7 +410,7 @@ impl<'p> Rollback<'p> {
 
     /// Writes the state of the firmware and the TPM, after the disks. If no safety point has the present state, it stays in `NAME.old`.
     pub async fn finish(&self, keeps_old: bool) -> Result<(), LiveError> {
-        define::check_room(&self.config, self.domain.machine, &self.domain.name, true).await?;
+        self.check_stopped().await?;
         let (files, tpm) = (self.files.clone(), self.config.host.tpm(self.domain.machine));
         let written = blocking(move || {
             define::make_tpm_folder(&tpm, &files)?;
@@ -408,6 +428,30 @@ impl<'p> Rollback<'p> {
         });
         written.await
     }
+}
+
+/// Whether this host has the VM. Fails unless that VM is off.
+async fn has_stopped_vm(
+    config: &MachineConfig,
+    machine: MachineId,
+    name: &str,
+    is_held: bool,
+) -> Result<bool, LiveError> {
+    if !is_held {
+        return Ok(define::check_room(config, machine, name, true).await?.has_old_vm);
+    }
+    let hypervisor = config.hypervisor.as_ref();
+    if !hypervisor.machines().await?.contains(&machine) {
+        return Ok(false);
+    }
+    if hypervisor.state(machine).await? != VmRunState::Off || hypervisor.saved().await?.contains(&machine) {
+        return Err(LiveError::Provider {
+            kind: Kind::Invalid,
+            message: format!("VM {name} is not shut off"),
+            hint: String::from("stop it through its manager, and repeat this command"),
+        });
+    }
+    Ok(true)
 }
 
 /// libvirt may be told to leave owners alone.

@@ -6,6 +6,7 @@
 //! If one VM fails, the others continue. The job retries the failed VM later.
 
 mod barrier;
+mod managed;
 mod source_check;
 mod turn;
 
@@ -42,6 +43,7 @@ use tresor_worker_provider::trust::{RECORD, Record};
 use async_trait::async_trait;
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 use tresor_storage::index::ChunkIndex;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::recipe::Tree;
@@ -53,6 +55,7 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::disk_record::DiskRecord;
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId, random_bytes};
 
+use self::managed::ManagedBackup;
 use self::turn::{CLEANUP_MAX, SLICE_BYTES_MAX, Turn};
 use super::{AttemptSuccess, backup as of_files};
 use crate::agent::failure::Failure;
@@ -90,6 +93,8 @@ struct Machine {
     reader: Arc<VaultReader>,
     /// The instant that the VM shares with its consistency group.
     moment: Option<u64>,
+    /// Set once the backup has asked the VM's manager, if it has one.
+    managed: Option<Arc<ManagedBackup>>,
 }
 
 pub(super) fn run<'a>(job: &'a Job, first: &'a BackupWork) -> BoxFuture<'a, Result<AttemptSuccess, JobError>> {
@@ -213,6 +218,7 @@ impl Machine {
                 index,
                 reader,
                 moment: None,
+                managed: None,
             })
         })
     }
@@ -344,12 +350,13 @@ struct ReadCompletion {
     attended: Arc<JobSupervision>,
     snapshots: Vec<Arc<dyn Snapshot>>,
     turn: Arc<Turn>,
+    managed: Option<Arc<ManagedBackup>>,
 }
 
 #[async_trait]
 impl WhenRead for ReadCompletion {
     async fn all_read(&self) -> Result<Vec<(String, Bytes)>, WorkerError> {
-        if !self.turn.end() {
+        if self.managed.as_ref().is_some_and(|managed| !managed.finish_reading()) || !self.turn.end() {
             return Err(WorkerError::Interrupted);
         }
         self.attended.end().await;
@@ -367,12 +374,20 @@ impl WhenRead for ReadCompletion {
 impl GroupBackupContext<'_> {
     fn back_up(&self, machine: Machine, live: LiveJob) -> BoxFuture<'_, Result<(), JobError>> {
         Box::pin(async move {
-            let permit = Arc::clone(&self.reading).acquire_owned().await.ok();
-            let turn = Arc::new(Turn::new(permit, &self.job.stop.token()));
-            let made = turn
-                .limit(machine.how.time_slice, self.read(&machine, &live, &turn))
-                .await;
-            turn.end();
+            let made = match &machine.managed {
+                None => self.take_turn(&machine, &live, &self.job.stop.token()).await,
+                Some(managed) => {
+                    let reading = async {
+                        managed.confirm(self.job, &live).await;
+                        self.take_turn(&machine, &live, &managed.cancel).await
+                    };
+                    let made = tokio::select! {
+                        made = reading => made,
+                        never = managed.watch(self.job, &live) => match never {},
+                    };
+                    made.map_err(|error| managed.error().map_or(error, JobError::from))
+                }
+            };
             if let Err(error @ JobError::TimeSliceOver) = &made {
                 self.together
                     .fail(machine.work.item, machine.failure(self.job, error))
@@ -407,6 +422,16 @@ impl GroupBackupContext<'_> {
             }
             Err(error)
         })
+    }
+
+    async fn take_turn(&self, machine: &Machine, live: &LiveJob, stop: &CancellationToken) -> Result<(), JobError> {
+        let permit = Arc::clone(&self.reading).acquire_owned().await.ok();
+        let turn = Arc::new(Turn::new(permit, stop));
+        let made = turn
+            .limit(machine.how.time_slice, self.read(machine, live, &turn))
+            .await;
+        turn.end();
+        made
     }
 
     fn count(&self, live: &LiveJob) {
@@ -485,8 +510,13 @@ impl GroupBackupContext<'_> {
                 false => String::new(),
             };
             let mut files = live.attached.files.clone();
-            let disk_record = disk_identity::take_unless_needed(&mut files);
-            let changes = disk_record.changes_since(&machine.last_disks);
+            let mut disk_record = disk_identity::take_unless_needed(&mut files);
+            let mut changes = Vec::new();
+            if let Some(managed) = &machine.managed {
+                let amended = managed.amend((&mut disk_record, &mut files), &machine.reader, machine.parent.as_ref());
+                changes.extend(amended.await?);
+            }
+            changes.extend(disk_record.changes_since(&machine.last_disks));
             changes.iter().for_each(|change| tracing::warn!("{change}"));
             let control = MachineControl {
                 together: Arc::clone(&self.together),
@@ -541,6 +571,7 @@ impl GroupBackupContext<'_> {
                     attended: Arc::clone(&live.attended),
                     snapshots: live.snapshots.clone(),
                     turn: Arc::clone(turn),
+                    managed: machine.managed.clone(),
                 })),
                 item: work.item,
                 item_name: work.item_name.clone(),

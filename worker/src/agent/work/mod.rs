@@ -20,6 +20,7 @@ mod keys;
 mod locks;
 mod lost_points;
 mod machine;
+mod manager;
 mod provider_restore;
 mod restore;
 mod retired_stores;

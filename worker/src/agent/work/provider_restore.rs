@@ -23,8 +23,8 @@ use tresor_worker_pipeline::limits::paced_sink;
 use tresor_worker_pipeline::restore::{PlacedDisk, Target};
 use tresor_worker_provider::config::Config;
 use tresor_worker_provider::libvirt::CephAccess;
-use tresor_worker_provider::protocol::{NewDisk, ProviderError};
-use tresor_worker_provider::restore::NewMachine;
+use tresor_worker_provider::protocol::{NewDisk, ProviderError, RestorePreview, RestoreTerms};
+use tresor_worker_provider::restore::{MachineSpec, NewMachine};
 use tresor_worker_provider::trust::FILES;
 
 use super::AttemptSuccess;
@@ -97,6 +97,70 @@ impl<'a> ProviderRestore<'a> {
         }))
     }
 
+    /// What the provider gets, and the excluded disks among that, which stay empty.
+    async fn spec(&self, reader: &VaultReader, point: &Manifest) -> Result<(MachineSpec, Vec<ExcludedDisk>), JobError> {
+        let names: BTreeSet<String> = point
+            .attachments
+            .iter()
+            .map(|file| file.name.clone())
+            .filter(|name| name.starts_with(FILES))
+            .collect();
+        let mut files = Vec::new();
+        for name in names {
+            let file = attachments::read(reader, point, &name).await?;
+            files.push((name, file.unwrap_or_default().into()));
+        }
+        let mut disks: Vec<_> = self
+            .placed
+            .iter()
+            .map(|PlacedDisk { disk, .. }| NewDisk {
+                name: disk.name.clone(),
+                size: disk.root.size,
+                sector: disk.sector_size.unwrap_or(512),
+            })
+            .collect();
+        let mut empty = excluded::read(reader, point).await?;
+        empty.retain(|_| self.work.disk.is_empty());
+        for disk in &empty {
+            let new = NewDisk {
+                name: disk.name.clone(),
+                size: disk.size,
+                sector: disk.sector_size.unwrap_or(512),
+            };
+            disks.insert(disk.position.min(disks.len()), new);
+        }
+        let origin = &self.work.origin;
+        let own_machine = self.work.machine.as_ref().filter(|_| self.libvirt.is_none());
+        let spec = MachineSpec {
+            disks,
+            files,
+            definition: attachments::read(reader, point, RUNNING).await?.map(Into::into),
+            terms: RestoreTerms {
+                owner: origin.owner.clone(),
+                maps: own_machine.map(|machine| machine.networks.clone()).unwrap_or_default(),
+                keeps_name: self
+                    .target
+                    .split_once(':')
+                    .is_some_and(|(_, name)| name == origin.item_name),
+                is_partial: !self.work.disk.is_empty(),
+                job: origin.hold.clone(),
+            },
+        };
+        Ok((spec, empty))
+    }
+
+    /// What the provider has against this restore. `None` if it checks nothing in advance.
+    pub(in crate::agent) async fn preview(
+        &self,
+        reader: &VaultReader,
+        point: &Manifest,
+    ) -> Result<Option<RestorePreview>, JobError> {
+        let (spec, _) = self.spec(reader, point).await?;
+        Ok(NewMachine::preview(self.host, self.target, &spec)
+            .await
+            .map_err(LiveError::from)?)
+    }
+
     pub(super) async fn run(
         mut self,
         job: &Job,
@@ -117,38 +181,10 @@ impl<'a> ProviderRestore<'a> {
             );
             vm = Some((job.unless_stopped(Box::pin(restore)).await?, access));
         }
-        let names: BTreeSet<String> = point
-            .attachments
-            .iter()
-            .map(|file| file.name.clone())
-            .filter(|name| name.starts_with(FILES))
-            .collect();
-        let mut files = Vec::new();
-        for name in names {
-            let file = job.unless_stopped(attachments::read(reader, point, &name)).await?;
-            files.push((name, file.unwrap_or_default().into()));
-        }
-        let mut disks: Vec<_> = self
-            .placed
-            .iter()
-            .map(|PlacedDisk { disk, .. }| NewDisk {
-                name: disk.name.clone(),
-                size: disk.root.size,
-                sector: disk.sector_size.unwrap_or(512),
-            })
-            .collect();
-        let mut empty = job.unless_stopped(excluded::read(reader, point)).await?;
-        empty.retain(|_| self.work.disk.is_empty());
-        for disk in &empty {
-            let new = NewDisk {
-                name: disk.name.clone(),
-                size: disk.size,
-                sector: disk.sector_size.unwrap_or(512),
-            };
-            disks.insert(disk.position.min(disks.len()), new);
-        }
+        let (spec, empty) = job.unless_stopped(Box::pin(self.spec(reader, point))).await?;
+        let disks = &spec.disks;
         let creating = async {
-            NewMachine::create(self.host, self.target, &disks, &files)
+            NewMachine::create_as(self.host, self.target, &spec)
                 .await
                 .map_err(LiveError::from)
         };

@@ -1,9 +1,10 @@
 //! Rolls a stopped VM back. The first attempt makes a safety point of its disks, and the next one writes the differences into them.
 //!
-//! After any obstacle the VM gets new images instead, and its present ones stay.
+//! After any obstacle the VM gets new images instead, and its present ones stay. A managed VM cannot, so its rollback fails.
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tresor_proto::v1;
 use tresor_storage::manifest::Manifest;
@@ -13,20 +14,24 @@ use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::lineage::Lineage;
+use tresor_vocabulary::manager::ExpectedDisk;
 use tresor_worker_hypervisor::live::rollback::{PresentState, Rollback, RollbackError};
 use tresor_worker_hypervisor::live::{LiveConfig, LiveError};
 use tresor_worker_pipeline::backup::BackupRequest;
 use tresor_worker_pipeline::control::manifests::read_logged;
 use tresor_worker_pipeline::home;
 use tresor_worker_pipeline::restore::Existing;
+use tresor_worker_provider::protocol::ProviderError;
 
 use super::restore::{self, Targets};
-use super::{AttemptSuccess, site};
+use super::{AttemptSuccess, manager, site};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::RestoreWork;
 
 const SAFETY_POINT_ATTEMPTS: u32 = 3;
+/// How long a rollback waits for the VM's manager.
+const HOLD_MAX: Duration = Duration::from_secs(120);
 
 /// Why a VM gets new images.
 pub(in crate::agent) struct Obstacle(String);
@@ -38,6 +43,45 @@ impl Obstacle {
             self.0
         )
     }
+
+    /// A manager would discard new images.
+    fn refusal(self) -> JobError {
+        let error = LiveError::Provider {
+            kind: Kind::Invalid,
+            message: format!("the point cannot be written into the VM's disks: {}", self.0),
+            hint: String::from("restore it as a new machine, with --provider"),
+        };
+        error.into()
+    }
+}
+
+/// ◆ Has the VM's manager keep it off. Only the leader ends that hold, when the job has ended.
+async fn hold(job: &Job, work: &RestoreWork) -> Result<Vec<ExpectedDisk>, LiveError> {
+    let held = manager::ask(job, work.item, v1::ManagerStep::HoldForRestore, HOLD_MAX).await?;
+    match held.busy.as_str() {
+        "" => Ok(held.expected),
+        why => Err(ProviderError::retry(format!("the VM's manager cannot hold it now: {why}")).into()),
+    }
+}
+
+/// ◆ An admin of the manager passes its lock, and may have started or rebuilt the VM. Returns a warning if nobody can tell.
+async fn check_held(job: &Job, work: &RestoreWork, before: &[ExpectedDisk]) -> Result<Option<String>, LiveError> {
+    let why = match manager::ask(job, work.item, v1::ManagerStep::HoldForRestore, HOLD_MAX).await {
+        Ok(held) if held.busy.is_empty() && held.expected == before => return Ok(None),
+        Ok(held) if held.busy.is_empty() => String::from("its disks have changed"),
+        Ok(held) => held.busy,
+        Err(error) if Kind::of(&error.kind) == Some(Kind::Retry) => {
+            return Ok(Some(format!(
+                "the VM's manager has not confirmed that it stayed off: {}",
+                error.message
+            )));
+        }
+        Err(error) => error.message,
+    };
+    let message = format!("the VM's manager has worked on it during the restore: {why}");
+    Err(ProviderError::invalid(message)
+        .with_hint("stop the VM, and repeat the restore")
+        .into())
 }
 
 /// Separates an obstacle from an error that ends the job.
@@ -56,6 +100,18 @@ pub(in crate::agent) async fn prepare<'p>(
     work: &RestoreWork,
     asked: &v1::Rollback,
 ) -> Result<Result<Rollback<'p>, Obstacle>, JobError> {
+    match find_disks(host, (reader, point), work, asked).await? {
+        Err(obstacle) if asked.is_managed => Err(obstacle.refusal()),
+        found => Ok(found),
+    }
+}
+
+async fn find_disks<'p>(
+    host: Option<&LiveConfig>,
+    (reader, point): (&VaultReader, &'p Manifest),
+    work: &RestoreWork,
+    asked: &v1::Rollback,
+) -> Result<Result<Rollback<'p>, Obstacle>, JobError> {
     if !asked.obstacle.is_empty() {
         return Ok(Err(Obstacle(asked.obstacle.clone())));
     }
@@ -64,7 +120,16 @@ pub(in crate::agent) async fn prepare<'p>(
     }
     let config = host.cloned().ok_or(LiveError::Off)?.libvirt()?;
     let name = work.machine.as_ref().map_or("", |machine| &machine.name);
-    judged(Box::pin(Rollback::prepare(config, (reader, point), name, &work.excluded_disks)).await)
+    judged(
+        Box::pin(Rollback::prepare(
+            config,
+            (reader, point),
+            name,
+            &work.excluded_disks,
+            asked.is_managed,
+        ))
+        .await,
+    )
 }
 
 /// The restore to new images. ◆ The usual directory may have the VM's present disks, and those have no safety point.
@@ -88,6 +153,7 @@ pub(super) async fn run(job: &Job, work: &RestoreWork, asked: &v1::Rollback) -> 
             }
             .into());
         }
+        Err(obstacle) if asked.is_managed => return Err(obstacle.refusal()),
         Err(obstacle) => obstacle.warning(),
     };
     tracing::warn!("{warning}");
@@ -117,13 +183,23 @@ async fn roll_back(
     asked: &v1::Rollback,
 ) -> Result<Result<AttemptSuccess, Obstacle>, JobError> {
     let (vault, reader, point) = Box::pin(restore::open(job, work)).await?;
+    let expected = match asked.is_managed {
+        true => Some(job.unless_stopped(Box::pin(hold(job, work))).await?),
+        false => None,
+    };
     let rollback = match job
-        .unless_stopped(prepare(job.machines.as_ref(), (&reader, &point), work, asked))
+        .unless_stopped(find_disks(job.machines.as_ref(), (&reader, &point), work, asked))
         .await?
     {
         Ok(rollback) => rollback,
         Err(obstacle) => return Ok(Err(obstacle)),
     };
+    if let Some(disk) = expected
+        .as_ref()
+        .and_then(|expected| rollback.unexpected_disk(expected))
+    {
+        return Ok(Err(Obstacle(format!("its manager does not list disk {disk}"))));
+    }
     if asked.safety_point.is_empty() {
         match job
             .unless_stopped(async { judged(Box::pin(rollback.present_state(&reader)).await) })
@@ -153,6 +229,10 @@ async fn roll_back(
     .await?;
     job.unless_stopped(rollback.finish(asked.safety_point.is_empty()))
         .await?;
+    if let Some(expected) = &expected {
+        let warning = job.unless_stopped(Box::pin(check_held(job, work, expected))).await?;
+        written.report.warnings.extend(warning);
+    }
     written.report.warnings.extend(warnings);
     (written.report.devices, written.report.rolled_back) = (rollback.devices(), true);
     Ok(Ok(written.into()))

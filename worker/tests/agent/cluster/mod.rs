@@ -157,6 +157,7 @@ impl Cluster {
     pub(crate) fn restore(&self, point: PointId, to: &Path) -> Work {
         let logged = self.fake.point(point).unwrap();
         Work::Restore(RestoreWork {
+            origin: Default::default(),
             excluded_disks: Vec::new(),
             decrypt: false,
             allow_damage: false,

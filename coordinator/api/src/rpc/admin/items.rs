@@ -290,7 +290,11 @@ impl Services {
         let mut before = None;
         let made = self
             .change(caller, Kind::Unprotect, &message.idempotency_key, |state| {
-                let item = resolve::protected_item(state, &message.name, &message.vault)?;
+                // A retired item would resume by itself.
+                let item = resolve::protected_item(state, &message.name, &message.vault).or_else(|error| {
+                    let item = resolve::item(state, &message.name, &message.vault).ok();
+                    item.filter(|item| state.retired(*item).is_some()).ok_or(error)
+                })?;
                 before = state.items().get(&item).cloned();
                 Ok(Command::Unprotect { item })
             })

@@ -21,6 +21,7 @@ mod lending;
 mod limits;
 mod locks;
 mod machines;
+mod manager_sign_in;
 pub(crate) mod mass_restores;
 mod nodes;
 mod overview;

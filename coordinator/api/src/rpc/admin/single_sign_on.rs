@@ -20,7 +20,7 @@ use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::{Answer, Refused, denied};
 
-const VALID_MS: i64 = 8 * 3600 * 1000;
+pub(super) const VALID_MS: i64 = 8 * 3600 * 1000;
 const TIMEOUT: Duration = Duration::from_secs(8);
 const RESPONSE_MAX: usize = 1 << 20;
 /// Anybody may start a sign-in, so the requests to the provider are bounded.
@@ -298,6 +298,9 @@ impl Services {
         caller: &Caller,
         message: v1::FinishSignInRequest,
     ) -> Answer<v1::NewToken> {
+        if !message.manager_token.is_empty() {
+            return Box::pin(self.sign_in_by_manager(caller, message)).await;
+        }
         let provider = self.look(|state| Ok(state.sign_in_provider().cloned())).await?;
         let provider = provider.ok_or_else(|| denied("single sign-on is off in this cluster".into()))?;
         let person = Box::pin(self.person(&provider, &message)).await?;

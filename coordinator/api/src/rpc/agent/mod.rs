@@ -31,6 +31,7 @@ mod integrity;
 pub mod lease;
 mod leave;
 mod machines;
+mod managers;
 mod observations;
 mod progress;
 mod providers;
@@ -227,6 +228,9 @@ calls! {
     All: report_machines(ReportMachinesRequest) -> v1::ReportMachinesResponse;
     All: confirm_source(ConfirmSourceRequest) -> v1::ConfirmSourceResponse;
     All: report_providers(ReportProvidersRequest) -> v1::ReportProvidersResponse;
+    Trusted: report_managed(ReportManagedRequest) -> v1::ReportManagedResponse;
+    Trusted: next_manager_question(NextManagerQuestionRequest) -> v1::NextManagerQuestionResponse;
+    All: ask_manager(AskManagerRequest) -> v1::AskManagerResponse;
     All: gather(GatherRequest) -> v1::GatherResponse;
     All: note_files(NoteFilesRequest) -> v1::NoteFilesResponse;
     All: report_drill(ReportDrillRequest) -> v1::ReportDrillResponse;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tresor_coordinator_leader::registration::{Admission, Applicant};
 use tresor_coordinator_leader::sources::{VmCopies, VmCopy};
-use tresor_coordinator_leader::{registration, sources};
+use tresor_coordinator_leader::{managers, registration, sources};
 use tresor_coordinator_node::node::NodeError;
 use tresor_coordinator_state::BATCH_MAX;
 use tresor_coordinator_state::command::{Command, Work};
@@ -281,10 +281,14 @@ impl AgentService {
                 copies.assume(change);
             }
             match copies.confirm(worker) {
-                Ok(()) => v1::ConfirmSourceResponse::default(),
+                Ok(()) => v1::ConfirmSourceResponse {
+                    is_managed: state.has_damage_tables() && managers::manager_of(state, &presence, item).is_some(),
+                    ..Default::default()
+                },
                 Err(problem) => v1::ConfirmSourceResponse {
                     refusal: problem.to_string(),
                     hint: machine::source_cure(&presence, &convert::item_name(state, item), &problem),
+                    is_managed: false,
                 },
             }
         }))

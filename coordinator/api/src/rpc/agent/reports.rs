@@ -19,8 +19,9 @@ use tresor_coordinator_state::tagged::Tagged;
 use tresor_coordinator_state::work::{StoreJob, SweepJob};
 use tresor_proto::{attempt_log, v1};
 use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::disk_record::DiskRecord;
 use tresor_vocabulary::failure;
-use tresor_vocabulary::ids::{Epoch, JobId, PointId, SessionId, VaultId, WorkerId};
+use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId, WorkerId};
 
 use super::super::refused::{Answer, Refused, fenced};
 use super::{ASKED, AgentService, own_attempt, report_parsing, stores};
@@ -100,7 +101,11 @@ fn take_samples(outcome: &mut Outcome) -> Vec<(PointId, Sample)> {
 }
 
 /// The reported records that the log does not have yet. They commit with their points, so no verdict sees a point without its record.
-fn new_disk_records(state: &State, reported: impl IntoIterator<Item = (String, String)>) -> Option<Extension> {
+fn new_disk_records(
+    state: &State,
+    reported: impl IntoIterator<Item = (String, String)>,
+    backed_up: &[ItemId],
+) -> Option<Extension> {
     let parse = |(item, text): (String, String)| {
         let record = serde_json::from_str(&text)
             .ok()
@@ -108,6 +113,20 @@ fn new_disk_records(state: &State, reported: impl IntoIterator<Item = (String, S
         Some((item.parse().ok()?, Tagged(record)))
     };
     let mut records = Vec::from_iter(reported.into_iter().filter_map(parse));
+    // ◆ A worker of an earlier version reports no record. The manager's word on an older point must not count for its point.
+    for item in backed_up {
+        if let Some(old) = state.disk_record(*item).filter(|record| record.manager.is_some())
+            && records.iter().all(|(reported, _)| reported != item)
+        {
+            records.push((
+                *item,
+                Tagged(DiskRecord {
+                    manager: None,
+                    ..old.clone()
+                }),
+            ));
+        }
+    }
     records.retain(|(item, record)| state.is_new_disk_record(*item, record));
     (!records.is_empty()).then_some(Extension::Disks(DiskRecords(records)))
 }
@@ -163,6 +182,10 @@ impl AgentService {
         let lease = (completion.job, completion.epoch);
         // A group's job also completes if all of its VMs have failed.
         let has_point = !matches!(&completion.outcome, Outcome::Machines(done) if done.made.is_empty());
+        let backed_up = match &completion.outcome {
+            Outcome::Machines(done) => Vec::from_iter(done.made.iter().map(|made| made.item)),
+            _ => Vec::new(),
+        };
         let backup = self.running_backup(worker, lease).filter(|_| has_point);
         if let Some(report) = report.as_ref().filter(|report| !report.created_machine.is_empty()) {
             self.record_restored(worker, lease, &report.created_machine).await?;
@@ -217,7 +240,7 @@ impl AgentService {
         let disks = self
             .services
             .handle
-            .read(|state| new_disk_records(state, disk_records?));
+            .read(|state| new_disk_records(state, disk_records.unwrap_or_default(), &backed_up));
         self.end(worker, key, completion, disks).await?;
         if let Some(backup) = backup {
             self.note_backup_done(backup);

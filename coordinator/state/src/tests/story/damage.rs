@@ -9,6 +9,7 @@ use crate::damage::{DAMAGE_FORM, Reading};
 use crate::disk_records::DiskRecords;
 use crate::extensions::Extension;
 use crate::integrity::Risk;
+use crate::managed::ManagedChange;
 use crate::observations::Observation;
 use crate::tagged::Tagged;
 use crate::tests::verify_results::{damage as frames, found};
@@ -206,6 +207,17 @@ fn limit_trust_and_move(bench: &mut Bench) {
     bench.report_vm(item, "new-host");
     let moved = Tagged(bench.state.unconfirmed_move(item).unwrap().clone());
     bench.by(Actor::Cluster, Command::Observe(Observation::Migrated(item, moved)));
+    let join = ManagedChange::Join {
+        provider: String::from("cloud"),
+        machine: String::from("7"),
+        name: String::from("web.shop"),
+        owner: String::from("shop"),
+    };
+    let shelve = ManagedChange::Retire {
+        why: String::from("shelved"),
+    };
+    let changes = [join, shelve, ManagedChange::Resume].map(|change| (item, Tagged(change)));
+    bench.by(Actor::Cluster, Command::Observe(Observation::Managed(changes.into())));
     bench.report_vm(item, "old-host");
     let job = bench.queue(JobSpec {
         vault,

@@ -33,8 +33,12 @@ impl Planner<'_> {
             // Rules match the VM's name, which may differ from the item's. If no worker reports it, any rule may match.
             let machine = self.state().machines().get(&item);
             let seen = machine.and_then(|row| self.presence.machines().place(row.spec.at.id()?));
+            let managed = machine.and_then(|row| self.presence.machines().managed(row.spec.at.id()?));
             let has_rule = patterns.iter().any(|(pattern, vault)| {
-                *vault == spec.vault && (pattern.is_empty() || seen.is_none_or(|(_, vm)| fits(pattern, &vm.name)))
+                *vault == spec.vault
+                    && (pattern.is_empty()
+                        || seen.is_none_or(|(_, vm)| fits(pattern, &vm.name))
+                        || managed.is_some_and(|vm| fits(pattern, &vm.seen.name)))
             });
             if has_rule && machine.is_some() {
                 kept += 1;

@@ -29,9 +29,9 @@ pub(super) fn begin(job: &Job, machines: Vec<Machine>) -> BoxFuture<'_, BegunBac
         // All VMs of a lease have the same value.
         let moment = machines.first().and_then(|machine| machine.how.moment);
         let mut states: Vec<BoxFuture<'_, (Machine, Result<bool, LiveError>)>> = Vec::with_capacity(machines.len());
-        for machine in machines {
+        for mut machine in machines {
             states.push(Box::pin(async move {
-                let runs = source_check::runs_here(job, &machine).await;
+                let runs = source_check::runs_here(job, &mut machine).await;
                 (machine, runs)
             }));
         }

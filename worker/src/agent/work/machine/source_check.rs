@@ -8,13 +8,14 @@ use tresor_worker_hypervisor::live::hypervisor::VmRunState;
 use tresor_worker_hypervisor::live::{LiveError, discover};
 
 use super::Machine;
+use super::managed::ManagedBackup;
 use crate::agent::calls::{CallRetryPolicy, repeat};
 use crate::agent::job::Job;
 use crate::agent::port::CallError;
 use crate::agent::port::machine::VmLookupKey;
 
-/// Whether this worker has to quiesce the guest. Fails if this host's copy must not be read.
-pub(super) async fn runs_here(job: &Job, machine: &Machine) -> Result<bool, LiveError> {
+/// Whether this worker has to quiesce the guest. Fails if this host's copy must not be read, or if its manager is at work.
+pub(super) async fn runs_here(job: &Job, machine: &mut Machine) -> Result<bool, LiveError> {
     let Some((id, config)) = machine.qemu() else {
         return Ok(false);
     };
@@ -23,14 +24,19 @@ pub(super) async fn runs_here(job: &Job, machine: &Machine) -> Result<bool, Live
     }
     let checked = async {
         let (state, copy) = discover::current_copy(config.hypervisor.as_ref(), *id).await?;
-        confirm(job, machine.work.item, &copy).await?;
-        Ok(state != VmRunState::Off)
+        let is_managed = confirm(job, machine.work.item, &copy).await?;
+        Ok::<_, LiveError>((state != VmRunState::Off, is_managed))
     };
     // The leader needs a new report to place the next attempt.
-    checked.await.inspect_err(|_| job.processes.vms_changed.notify_one())
+    let (runs, is_managed) = checked.await.inspect_err(|_| job.processes.vms_changed.notify_one())?;
+    if is_managed {
+        machine.managed = Some(Box::pin(ManagedBackup::hold(job, machine.work.item)).await?.into());
+    }
+    Ok(runs)
 }
 
-async fn confirm(job: &Job, item: ItemId, copy: &VmCopy) -> Result<(), LiveError> {
+/// Returns whether the VM has a manager with a provider.
+async fn confirm(job: &Job, item: ItemId, copy: &VmCopy) -> Result<bool, LiveError> {
     let call = || job.coordinator.confirm_source(job.lease.id, item, copy);
     let answer = repeat(
         "confirm the VM's host",
@@ -40,7 +46,7 @@ async fn confirm(job: &Job, item: ItemId, copy: &VmCopy) -> Result<(), LiveError
     )
     .await;
     let (why, hint) = match answer.result {
-        Ok(answer) if answer.refusal.is_empty() => return Ok(()),
+        Ok(answer) if answer.refusal.is_empty() => return Ok(answer.is_managed),
         Ok(answer) => (answer.refusal, answer.hint),
         // An older leader records no locations, so only libvirt's word counts.
         Err(CallError::Refused {
@@ -51,7 +57,7 @@ async fn confirm(job: &Job, item: ItemId, copy: &VmCopy) -> Result<(), LiveError
                 String::from("the VM has migrated to another host"),
                 String::from("start a worker on that host"),
             ),
-            _ => return Ok(()),
+            _ => return Ok(false),
         },
         Err(error) => return Err(LiveError::NotBegun(format!("could not confirm the VM's host: {error}"))),
     };

@@ -12,6 +12,7 @@ use tresor_coordinator_state::tagged::Tagged;
 use tresor_coordinator_view::error::found;
 use tresor_coordinator_view::{fields, machine, mass_restore};
 use tresor_proto::v1;
+use tresor_vocabulary::provider::TARGET;
 
 pub(crate) use self::planning::PreviewAnswers;
 use self::planning::Purpose;
@@ -49,14 +50,21 @@ fn check_may_replace(caller: &Caller, options: &MassOptions) -> Answer<()> {
 
 impl Services {
     fn mass_options(&self, caller: &Caller, message: &v1::MassRestoreRequest) -> Answer<MassOptions> {
-        let restore = message.restore.clone().unwrap_or_default();
-        if [&restore.point, &restore.disk, &restore.host, &restore.provider]
+        let mut restore = message.restore.clone().unwrap_or_default();
+        let provider = restore.provider.clone();
+        if [&restore.point, &restore.disk, &restore.host]
             .iter()
             .any(|text| !text.is_empty())
         {
-            return Err(Refused::invalid("restore", "names no point, disk, host or provider"));
+            return Err(Refused::invalid("restore", "names no point, disk or host"));
         }
-        if message.hosts.is_empty() {
+        if !provider.is_empty() {
+            if !tresor_vocabulary::ids::is_name(&provider) {
+                return Err(Refused::invalid("restore.provider", "must be a provider's name alone"));
+            }
+            // Any name serves to check the options.
+            restore.provider.push_str(":item");
+        } else if message.hosts.is_empty() {
             return Err(Refused::invalid("hosts", "must name a worker"));
         }
         if !self.handle.read(State::has_damage_tables) {
@@ -64,7 +72,11 @@ impl Services {
         }
         let target = restore_target(&restore)?;
         let options = MassOptions {
-            folder: target.path,
+            folder: if provider.is_empty() {
+                target.path
+            } else {
+                format!("{TARGET}{provider}")
+            },
             format: target.format,
             overwrite: target.overwrite,
             in_place: target.in_place,

@@ -341,6 +341,7 @@ fn earlier_hosts(state: &State, options: &MassOptions) -> BTreeMap<(ItemId, Stri
     let mut hosts = BTreeMap::new();
     for (id, row) in state.mass_restores().iter() {
         let is_same_kind = match (&row.options.machine, &options.machine) {
+            _ if row.options.provider() != options.provider() => false,
             (None, None) => row.options.folder == options.folder,
             (earlier, now) => earlier.is_some() && now.is_some(),
         };
@@ -392,7 +393,17 @@ impl Services {
             ));
         }
         let mass_restore::Selection { items, mut warnings } = mass_restore::select(state, request)?;
-        let hosts = self.hosts_named(state, &request.hosts, &mut warnings)?;
+        let mut names = request.hosts.clone();
+        if let Some(name) = options.provider().filter(|_| names.is_empty()) {
+            let provider = self.known().providers.0.get(name).cloned().unwrap_or_default();
+            let able = provider.usable().filter(|worker| !state.trust(*worker).is_limited());
+            names.extend(able.map(|worker| convert::worker_name(state, worker)));
+            if names.is_empty() {
+                let why = format!("no worker can use provider {name} now");
+                return Err(Refused::held(why, "tresor provider list"));
+            }
+        }
+        let hosts = self.hosts_named(state, &names, &mut warnings)?;
         let earlier = earlier_hosts(state, options);
         let items = items.into_iter().map(
             |ChosenItem {
@@ -447,7 +458,8 @@ impl Services {
             .look_long(move |services, state| services.sketch(state, &asked, &with))
             .await??;
         // With one host there is nothing to choose, and each job reports its own obstacles.
-        if purpose == Purpose::Start && request.hosts.len() == 1 {
+        if purpose == Purpose::Start && (request.hosts.len() == 1 || plan.hosts.len() == 1 && request.hosts.is_empty())
+        {
             plan.spread(options);
             return Ok(plan);
         }
