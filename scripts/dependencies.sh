@@ -246,6 +246,11 @@ group_providers() {
 }
 
 # The packages are installed on an emulated host.
+group_openstack() {
+    command_from mmdebstrap
+    group_minio
+    after_packages as_root tests/openstack/lab.sh image "$cache/openstack"
+}
 group_kernel() {
     group_dist
     command_from ssh openssh-client

@@ -1,0 +1,163 @@
+"""Nova's actions between backups, and during them."""
+
+import contextlib
+from pathlib import Path
+
+import cloud
+from cloud import MIB, Server, account, admin, new_volume, until
+from cluster import back_up, finished, item, protected, source, tresor
+from protection import reads
+
+NAME = "busy.hr"
+
+
+def how_read(name=NAME):
+    job = back_up(name)
+    assert source(name)["state"] == "true"
+    return reads(job)["vda"]
+
+
+def flavor(name):
+    return {"flavorRef": admin().compute.find_flavor(name).id}
+
+
+def snapshot(server):
+    server.act("createImage", "ACTIVE", {"name": "snapshot"})
+    until("the image", lambda: admin().image.find_image("snapshot").status == "active")
+    admin().image.delete_image(admin().image.find_image("snapshot"))
+
+
+def assert_waits(server, why):
+    """No backup begins now. Returns the waiting job."""
+    points, job = item(NAME)["points"], tresor("backup", "--item", NAME, "--detach")["job"]
+    until("the job waits", lambda: why in str(tresor("explain", "job", job)))
+    assert item(NAME)["points"] == points and not server.is_backed_up_now()
+    return job
+
+
+def between_backups():
+    server = Server.create("busy", "hr", policy="nightly")
+    protected(NAME)
+    how_read()
+    snapshot(server)
+    assert how_read() == "changes"
+    server.act("reboot", "ACTIVE", {"type": "HARD"})
+    print(f"after a hard reboot: {how_read()}")
+    with cloud.only_on("node1"):
+        server.act("resize", "VERIFY_RESIZE", flavor("small"))
+    job = assert_waits(server, "its resize is not confirmed")
+    server.act("revertResize", "ACTIVE")
+    print(f"after a reverted resize: {reads(finished(job))['vda']}")
+    server.act("rescue", "RESCUE", {})
+    job = assert_waits(server, "rescue mode")
+    server.act("unrescue", "ACTIVE")
+    assert list(reads(finished(job))) == ["vda"]
+    server.stop()
+    how_read()
+    server.start()
+    server.act("rebuild", "ACTIVE", {"imageRef": admin().image.find_image("idle").id})
+    server.write("vda", 0x71)
+    before = server.copies()
+    assert how_read() != "changes"
+    server.write("vda", 0x66)
+    server.stop()
+    tresor("restore", NAME, "--in-place")
+    server.start().assert_has(before)
+
+
+@contextlib.contextmanager
+def slow_backup(server, name=NAME):
+    """The block runs while a backup of many minutes has libvirt's job. That backup must not end with a point."""
+    server.write_noise("vda", 64 * MIB, 96 * MIB)
+    points = item(name)["points"]
+    job = tresor("backup", "--item", name, "--limit-upload", "200kB/s", "--detach")["job"]
+    until("the backup reads", lambda: server.is_backed_up_now() and tresor("job", "show", job)["stage"] == "reading")
+    try:
+        yield job
+    finally:
+        if tresor("job", "show", job)["state"] in ("queued", "running"):
+            tresor("job", "cancel", job)
+        until("the job ends", lambda: tresor("job", "show", job)["state"] not in ("queued", "running"))
+    assert item(name)["points"] == points
+
+
+def assert_gave_way(job):
+    until("the backup gives way", lambda: "gives way" in str(tresor("job", "show", job)["attempts"][0]))
+
+
+def during_backups():
+    server = Server.named("busy", "hr")
+    with slow_backup(server) as job:
+        server.act("suspend", "SUSPENDED")
+        assert_gave_way(job)
+    server.act("resume", "ACTIVE")
+    with slow_backup(server):
+        snapshot(server)
+    with slow_backup(server):
+        server.act("reboot", "ACTIVE", {"type": "HARD"})
+    with slow_backup(server), cloud.only_on("node1"):
+        server.act("resize", "VERIFY_RESIZE", flavor("small"))
+        server.act("confirmResize", "ACTIVE")
+    with slow_backup(server):
+        server.act("rescue", "RESCUE", {})
+    server.act("unrescue", "ACTIVE")
+    with slow_backup(server):
+        server.stop()
+    server.start()
+    how_read()
+
+
+def volumes_during_backups():
+    server, volume = Server.named("busy", "hr"), new_volume("growing", "hr")
+    with slow_backup(server):
+        server.attach(volume)
+    with slow_backup(server) as job:
+        extend = {"os-extend": {"new_size": 2}}
+        assert account("hr").block_storage.post(f"/volumes/{volume}/action", json=extend, microversion="3.42").ok
+        assert_gave_way(job)
+        until("the guest has the new size", lambda: server.size("vdb") == 2048 * MIB)
+    with slow_backup(server) as job:
+        server.detach(volume)
+        assert_gave_way(job)
+    until("Nova's attempt has ended", lambda: cloud.volume(volume).status == "in-use")
+    assert server.detach(volume).ok
+    until("the second attempt works", lambda: cloud.volume(volume).status == "available")
+    how_read()
+
+
+def with_lock():
+    server, volume = Server.named("busy", "hr"), cloud.volumes_named("growing")[0].id
+    server.attach(volume)
+    file = Path("/etc/tresor/providers/cloud.toml")
+    settings, old = file.read_text(), cloud.sh("pgrep", "-f", "providers/openstack").split()
+    file.write_text(f"{settings}lock = true\n")
+    try:
+        until("the provider starts anew", lambda: not any(Path(f"/proc/{pid}").exists() for pid in old))
+        with slow_backup(server):
+            assert server.detach(volume).status_code == 409
+        until("the lock ends", lambda: not server.row()["locked"])
+    finally:
+        file.write_text(settings)
+    assert server.detach(volume).ok
+    until("the detach", lambda: cloud.volume(volume).status == "available")
+
+
+def migration():
+    server = Server.named("busy", "hr")
+    how_read()
+    with slow_backup(server) as job:
+        server.act("os-migrateLive", "ACTIVE", {"host": "node2", "block_migration": "auto"}, by="admin")
+        assert server.node == "node2"
+        assert_gave_way(job)
+    server.write("vda", 0x72)
+    before = server.copies()
+    until("the item follows", lambda: item(NAME)["machine_at"] == "node2" and source(NAME)["state"] == "true")
+    assert back_up(NAME)["worker"] == "node2" and source(NAME)["state"] == "true"
+    assert how_read() == "changes"
+    server.write("vda", 0x66)
+    server.stop()
+    tresor("restore", NAME, "--in-place")
+    server.start().assert_has(before)
+    with slow_backup(server):
+        server.delete()
+    until("the item is retired", lambda: item(NAME).get("retired") == "deleted")

@@ -1,0 +1,59 @@
+"""Nights with 1 % changed, beside cinder-backup on the same volume and the same S3 store."""
+
+import random
+import statistics
+import time
+
+from cloud import MIB, Server, account, admin, new_volume, sh, until
+from cluster import HOME, protected, tresor
+
+DATA = 1024 * MIB
+# One night rewrites 1 % of the volume, in scattered runs of this size.
+RUN = 256 * 1024
+NIGHTS = 3
+
+
+def stored(bucket):
+    return int(sh("du", "--bytes", "--summarize", HOME / "minio" / bucket).split()[0])
+
+
+def measured(bucket, back_up):
+    """The seconds and the stored bytes of one backup."""
+    before, began = stored(bucket), time.monotonic()
+    result = back_up()
+    return time.monotonic() - began, stored(bucket) - before, result
+
+
+def cinder_backup(volume, is_incremental):
+    volumes = account("hr").block_storage
+    backup = volumes.create_backup(volume_id=volume, force=True, is_incremental=is_incremental)
+    volumes.wait_for_status(backup, "available", interval=0.5, wait=1800)
+
+
+def nights():
+    (HOME / "minio/volumebackups").mkdir(exist_ok=True)
+    sh("lab", "start", "cinder-backup")
+    volume = new_volume("measured", "hr", image_id=admin().image.find_image("idle").id)
+    server = Server.create("measured", "hr", policy="nightly", root=volume)
+    for offset in range(8 * MIB, DATA, 127 * MIB):
+        server.write_noise("vda", offset, 127 * MIB)
+    name = protected("measured.hr")
+    until("cinder-backup", lambda: any(row.binary == "cinder-backup" for row in admin().block_storage.services()))
+    tresor("backup", "--item", name)
+    cinder_backup(volume, is_incremental=False)
+
+    ours, theirs, read = [], [], []
+    for night in range(NIGHTS):
+        for run in random.Random(night).sample(range(8 * MIB // RUN, DATA // RUN), DATA // RUN // 100):
+            server.write_noise("vda", run * RUN, RUN)
+        # cinder-backup changes the volume's state, to which a backup would give way. So they take turns.
+        seconds, bytes, report = measured("backups", lambda: tresor("backup", "--item", name))
+        ours.append((seconds, bytes))
+        read.append(report["bytes_read"] / DATA)
+        theirs.append(measured("volumebackups", lambda: cinder_backup(volume, is_incremental=True))[:2])
+    sh("lab", "stop", "cinder-backup")
+    for tool, runs in ("Tresor", ours), ("cinder-backup", theirs):
+        seconds, bytes = map(statistics.median, zip(*runs, strict=True))
+        print(f"{tool}: a night takes {seconds:.1f} s, and stores {bytes / MIB:.1f} MiB")
+    print(f"Tresor reads {statistics.median(read):.2%} of the volume")
+    assert max(read) <= 0.02, read
