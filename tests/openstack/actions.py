@@ -8,12 +8,17 @@ from cloud import MIB, Server, account, admin, new_volume, until
 from cluster import back_up, finished, item, protected, source, tresor
 from protection import reads
 
-NAME = "busy.hr"
+SERVER = "busy"
+NAME = f"{SERVER}.hr"
 
 
-def how_read(name=NAME):
-    job = back_up(name)
-    assert source(name)["state"] == "true"
+def how_read(job=None):
+    """Ends a backup, and compares its point with the root disk, unless the server is off."""
+    job, server = finished(job) if job else back_up(NAME), Server.named(SERVER, "hr")
+    assert source(NAME)["state"] == "true"
+    if server.row()["status"] == "ACTIVE":
+        tresor("restore", job["point"], "--disk", "vda", "--to", "control:/var/tmp/point.raw", "--overwrite")
+        cloud.assert_same("/var/tmp/point.raw", server.copy("vda"))
     return reads(job)["vda"]
 
 
@@ -36,18 +41,21 @@ def assert_waits(server, why):
 
 
 def between_backups():
-    server = Server.create("busy", "hr", policy="nightly")
+    server = Server.create(SERVER, "hr", policy="nightly")
     protected(NAME)
     how_read()
     snapshot(server)
     assert how_read() == "changes"
+    server.write("vda", 0x21)
     server.act("reboot", "ACTIVE", {"type": "HARD"})
-    print(f"after a hard reboot: {how_read()}")
+    assert how_read() == "changes"
+    server.write("vda", 0x22, offset=32 * MIB)
     with cloud.only_on("node1"):
         server.act("resize", "VERIFY_RESIZE", flavor("small"))
     job = assert_waits(server, "its resize is not confirmed")
+    server.write("vda", 0x23, offset=48 * MIB)
     server.act("revertResize", "ACTIVE")
-    print(f"after a reverted resize: {reads(finished(job))['vda']}")
+    how_read(job)
     server.act("rescue", "RESCUE", {})
     job = assert_waits(server, "rescue mode")
     server.act("unrescue", "ACTIVE")
@@ -66,11 +74,11 @@ def between_backups():
 
 
 @contextlib.contextmanager
-def slow_backup(server, name=NAME):
+def slow_backup(server):
     """The block runs while a backup of many minutes has libvirt's job. That backup must not end with a point."""
     server.write_noise("vda", 64 * MIB, 96 * MIB)
-    points = item(name)["points"]
-    job = tresor("backup", "--item", name, "--limit-upload", "200kB/s", "--detach")["job"]
+    points = item(NAME)["points"]
+    job = tresor("backup", "--item", NAME, "--limit-upload", "200kB/s", "--detach")["job"]
     until("the backup reads", lambda: server.is_backed_up_now() and tresor("job", "show", job)["stage"] == "reading")
     try:
         yield job
@@ -78,7 +86,7 @@ def slow_backup(server, name=NAME):
         if tresor("job", "show", job)["state"] in ("queued", "running"):
             tresor("job", "cancel", job)
         until("the job ends", lambda: tresor("job", "show", job)["state"] not in ("queued", "running"))
-    assert item(name)["points"] == points
+    assert item(NAME)["points"] == points
 
 
 def assert_gave_way(job):
@@ -86,7 +94,7 @@ def assert_gave_way(job):
 
 
 def during_backups():
-    server = Server.named("busy", "hr")
+    server = Server.named(SERVER, "hr")
     with slow_backup(server) as job:
         server.act("suspend", "SUSPENDED")
         assert_gave_way(job)
@@ -108,7 +116,7 @@ def during_backups():
 
 
 def volumes_during_backups():
-    server, volume = Server.named("busy", "hr"), new_volume("growing", "hr")
+    server, volume = Server.named(SERVER, "hr"), new_volume("growing", "hr")
     with slow_backup(server):
         server.attach(volume)
     with slow_backup(server) as job:
@@ -126,7 +134,7 @@ def volumes_during_backups():
 
 
 def with_lock():
-    server, volume = Server.named("busy", "hr"), cloud.volumes_named("growing")[0].id
+    server, volume = Server.named(SERVER, "hr"), cloud.volumes_named("growing")[0].id
     server.attach(volume)
     file = Path("/etc/tresor/providers/cloud.toml")
     settings, old = file.read_text(), cloud.sh("pgrep", "-f", "providers/openstack").split()
@@ -143,7 +151,7 @@ def with_lock():
 
 
 def migration():
-    server = Server.named("busy", "hr")
+    server = Server.named(SERVER, "hr")
     how_read()
     with slow_backup(server) as job:
         server.act("os-migrateLive", "ACTIVE", {"host": "node2", "block_migration": "auto"}, by="admin")

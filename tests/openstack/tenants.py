@@ -45,9 +45,9 @@ def sign_in():
 
     # An admin's mistake gives readers no more.
     tresor("cluster", "sign-in", "allow", "reader", "--provider", "cloud", "--role", "restorer")
-    assert "viewer" in login("auditor", OS_CLOUD="auditor")
+    assert "read-only" in login("auditor", OS_CLOUD="auditor")
     assert "web.shop" in items("auditor")
-    fails("viewer", "restore", "web.shop", "--provider", "cloud:by-a-reader", cluster="auditor")
+    fails("read-only", "restore", "web.shop", "--provider", "cloud:by-a-reader", cluster="auditor")
 
 
 def console():
