@@ -62,7 +62,7 @@ start() {
         ovs-vswitchd) daemon root ovs-vswitchd ;;
         virtlogd) daemon root virtlogd --pid-file /run/libvirt/virtlogd.pid ;;
         libvirtd) daemon root libvirtd --listen --pid-file /run/libvirt/libvirtd.pid ;;
-        ceph-mon | ceph-osd) daemon root "$name" -f -i 0 ;;
+        ceph-mon | ceph-mgr | ceph-osd) daemon root "$name" -f -i 0 ;;
         keystone) api root 5000 keystone.server.wsgi initialize_public_application ;;
         placement) api placement 8778 placement.wsgi init_application ;;
         nova-api) api nova 8774 nova.api.openstack.compute.wsgi init_application ;;
@@ -235,6 +235,9 @@ make_osd() {
     ceph osd new $ceph_id
     ceph auth get-or-create osd.0 mon 'allow profile osd' mgr 'allow profile osd' osd 'allow *' >/var/lib/ceph/osd/ceph-0/keyring
     ceph-osd -i 0 --mkfs --osd-uuid $ceph_id
+    # Nova asks the manager for the size of its pool.
+    mkdir -p /var/lib/ceph/mgr/ceph-0
+    ceph auth get-or-create mgr.0 mon 'allow profile mgr' osd 'allow *' >/var/lib/ceph/mgr/ceph-0/keyring
 }
 
 make_pools() {
@@ -355,7 +358,7 @@ boot() {
     step make_monitor
     step start mariadb rabbitmq memcached ceph-mon {ovsdb,ovs-vswitchd,virtlogd,libvirtd}@node{1,2}
     step make_osd
-    step start ceph-osd
+    step start ceph-osd ceph-mgr
     step make_pools
     step make_databases
     step make_keystone

@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import shutil
 import signal
 import subprocess
@@ -35,18 +34,6 @@ def fails(text, *words, cluster="prod", **options):
     said = sh("tresor", "--cluster", cluster, *words, code=None, **options)
     assert text in said, said
     return said
-
-
-def guide(heading):
-    """The commands under a heading of the guide, one text for each block."""
-    sections = re.split(r"^## ", (ROOT / "docs/guides/openstack.md").read_text(), flags=re.M)
-    section = next(section for section in sections if section.startswith(f"{heading}\n"))
-    return re.findall(r"```sh\n(.*?)```", section, flags=re.S)
-
-
-def typed(block, code=0):
-    fingerprint = (HOME / "fingerprint").read_text()
-    return sh("bash", "-ec", block, code=code, env=os.environ | {"TRESOR_CLUSTER": "prod", "FINGERPRINT": fingerprint})
 
 
 def items(cluster="prod"):
@@ -125,6 +112,7 @@ def run():
     start("coordinator", "cloud", "tresor", "--home", HOME / "coordinator", "coordinator", "start", "--listen", ADDRESS)
     login = ["login", ADDRESS, "--name", "prod", "--token-file", HOME / "token"]
     sh("tresor", *login, "--ca-fingerprint", (HOME / "fingerprint").read_text())
+    os.environ.update(TRESOR_CLUSTER="prod", FINGERPRINT=(HOME / "fingerprint").read_text())
     for name in "control", *NODES:
         if is_new:
             trust = "source" if name in NODES else "full"

@@ -13,8 +13,8 @@ here=$(dirname "$(realpath "$0")")
 image() {
     local packages="python3-keystone glance-common placement-common nova-common neutron-common cinder-common python3-openstackclient
         python3-pymysql python3-memcache python3-libvirt python3-rbd uwsgi-plugin-python3 mariadb-server rabbitmq-server memcached
-        openvswitch-switch ceph-mon ceph-osd libvirt-daemon-system libvirt-clients qemu-system-x86 qemu-utils qemu-block-extra genisoimage
-        e2fsprogs iproute2 procps sudo curl jq tini"
+        openvswitch-switch ceph-mon ceph-mgr ceph-osd libvirt-daemon-system libvirt-clients qemu-system-x86 qemu-utils qemu-block-extra
+        genisoimage e2fsprogs iproute2 procps sudo curl jq tini"
     # The recipe is written last. So an interrupted image, or one with other packages, is made again.
     [ "$(cat "$dir/recipe" 2>/dev/null)" != "$packages" ] || return 0
     rm -rf --one-file-system "$dir/base"

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import cloud
 from cloud import Server, account, new_volume, project_id, sh, until
-from cluster import back_up, fails, guide, item, items, protected, source, tresor, typed
+from cluster import back_up, fails, item, items, protected, source, tresor
 
 
 def reads(job):
@@ -16,21 +16,19 @@ def warnings():
     return " ".join(tresor("status")["warnings"])
 
 
-def set_up():
+def set_up(guide):
     """shop has `web`, with a file disk and a volume, and the volume `spare`. hr has `web`, too."""
     fails("no usable entry", "provider", "add", "cloud", "openstack", "cloud=nowhere")
     fails("no setting `colour`", "provider", "add", "cloud", "openstack", "cloud=backup", "colour=red")
     assert not Path("/etc/tresor/providers/cloud.toml").exists()
-    for block in guide("Set up"):
-        typed(block)
+    guide.follow("Set up")
     Server.create("web", volumes=[new_volume("web-files")])
     cloud.fill_volume(new_volume("spare"), 0x51)
     Server.create("web", project="hr", node="node2", policy="nightly")
 
 
-def by_tag():
-    for block in guide("Protect by tag"):
-        typed(block)
+def by_tag(guide):
+    guide.follow("Protect by tag")
     for name, project, policy in (
         ("web.shop", "shop", "nightly"),
         ("spare.shop", "shop", "archive"),

@@ -6,7 +6,7 @@ import subprocess
 import cloud
 import cluster
 from cloud import MIB, Server, account, admin, new_volume, project_id, resources, sh, until
-from cluster import back_up, fails, finished, guide, item, protected, tresor, typed
+from cluster import back_up, fails, finished, item, protected, tresor
 
 
 def fresh_point(server, name, byte):
@@ -18,14 +18,14 @@ def fresh_point(server, name, byte):
     return copies
 
 
-def in_place():
+def in_place(guide):
     web = Server.named("web")
     before = fresh_point(web, "web.shop", 0x31)
     web.write("vda", 0x66)
     web.write("vdb", 0x66)
     fails("openstack server stop", "restore", "web.shop", "--in-place")
     assert web.row()["status"] == "ACTIVE" and not web.row()["locked"]
-    typed(guide("Restore in place")[0])
+    guide.follow("Restore in place")
     web.wait("ACTIVE").assert_has(before)
 
     root = new_volume("db-root", image_id=admin().image.find_image("idle").id)
@@ -44,12 +44,12 @@ def in_place():
     fails("Nova manages this host", "restore", "web.shop", "--machine", "node1:copy")
 
 
-def as_new_server():
+def as_new_server(guide):
     web = Server.named("web")
     before = fresh_point(web, "web.shop", 0x33)
     fails("has a server named web", "restore", "web.shop", "--provider", "cloud")
-    whole, one_disk = guide("Restore as a new server")
-    typed(whole)
+    guide.step("Restore as a new server")
+    guide.step("Restore as a new server")
     copy = Server.named("web-copy").wait("ACTIVE")
     copy.assert_has(before)
     row = copy.row()
@@ -63,7 +63,7 @@ def as_new_server():
     back_up(protected("web-copy.shop"))
     copy.delete()
 
-    typed(one_disk)
+    guide.step("Restore as a new server")
     (volume,) = cloud.volumes_named("web-data")
     assert (volume.project_id, volume.status, volume.metadata) == (project_id("shop"), "available", {})
     cloud.assert_same(cloud.rbd(f"volumes/volume-{volume.id}"), before["vdb"])
@@ -121,7 +121,7 @@ def failed_restores():
         cluster.start_worker("control")
 
 
-def other_cloud():
+def other_cloud(guide):
     """A second provider stands for the other cloud. It has no access to Ceph, so its volumes go through Glance."""
     web = Server.named("web")
     before = fresh_point(web, "web.shop", 0x35)
@@ -131,7 +131,7 @@ def other_cloud():
     own = Server.named("web", "hr")
     account("hr").compute.update_server(own.id, name="renamed")
     try:
-        typed(guide("Restore into another cloud")[0])
+        guide.follow("Restore into another cloud")
         copy = Server.named("web", "hr").wait("ACTIVE")
         copy.assert_has(before)
         assert copy.row()["flavor"]["original_name"] == "small"
@@ -153,7 +153,7 @@ def drill():
     Server.create("after-drill", "hr").delete()
 
 
-def whole_project():
+def whole_project(guide):
     web, db = Server.named("web"), Server.named("db")
     name_of_db = until(
         "the restored db is an item", lambda: [name for name, row in cluster.items().items() if row["machine"] == db.id]
@@ -172,7 +172,7 @@ def whole_project():
     for name in "web.shop", name_of_db, "spare.shop":
         until(f"{name} is retired", lambda name=name: item(name).get("retired") == "deleted")
     others = resources()
-    typed(guide("Bring a project back")[0])
+    guide.follow("Bring a project back")
     for name, copies in before.items():
         Server.named(name).wait("ACTIVE").assert_has(copies)
     assert Server.named("web").addresses() == addresses

@@ -3,16 +3,20 @@
 Each restore is compared with its source after Nova has started the server.
 """
 
+import inspect
 import sys
 import time
 import traceback
+from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "manual"))
 import actions
 import benchmark
 import cluster
 import protection
 import restores
 import tenants
+from guide import Guide
 
 PARTS = [
     protection.set_up,
@@ -39,23 +43,27 @@ PARTS = [
 ]
 
 
+def play(part, guide):
+    """Returns whether the part has passed. A part with an argument types commands of the guide."""
+    began, has_passed = time.monotonic(), True
+    try:
+        part(guide) if inspect.signature(part).parameters else part()
+    except Exception:
+        traceback.print_exc()
+        has_passed = False
+    print(f"{'ok' if has_passed else 'FAILED':7} {part.__name__} ({time.monotonic() - began:.0f} s)")
+    return has_passed
+
+
 def main(*chosen):
-    assert set(chosen) <= {part.__name__ for part in PARTS}, f"the parts are {[part.__name__ for part in PARTS]}"
+    parts = {part.__name__: part for part in PARTS}
+    assert set(chosen) <= parts.keys(), f"the parts are {list(parts)}"
     cluster.run()
-    failed = []
-    for part in PARTS:
-        if chosen and part.__name__ not in chosen:
-            continue
-        began = time.monotonic()
-        try:
-            part()
-        except Exception:
-            traceback.print_exc()
-            failed.append(part.__name__)
-        verdict = "FAILED" if part.__name__ in failed else "ok"
-        print(f"{verdict:7} {part.__name__} ({time.monotonic() - began:.0f} s)")
-    return bool(failed)
+    if chosen:
+        return all([play(parts[name], Guide("openstack")) for name in chosen])
+    with Guide("openstack") as guide:
+        return all([play(part, guide) for part in PARTS])
 
 
 if __name__ == "__main__":
-    sys.exit(main(*sys.argv[1:]))
+    sys.exit(0 if main(*sys.argv[1:]) else 1)

@@ -9,7 +9,7 @@ from pathlib import Path
 import cluster
 import requests
 from cloud import Server, account, project_id, sh, until
-from cluster import ADDRESS, HOME, fails, guide, item, items, tresor, typed
+from cluster import ADDRESS, HOME, fails, item, items, tresor
 
 
 def login(name, code=0, **variables):
@@ -17,10 +17,9 @@ def login(name, code=0, **variables):
     return sh("tresor", "--json", *words, code=code, env=os.environ | variables)
 
 
-def sign_in():
+def sign_in(guide):
     assert "no role of that platform" in login("hr", code=None, OS_CLOUD="hr")
-    for block in guide("Let projects sign in"):
-        typed(block)
+    guide.follow("Let projects sign in")
     assert "does not accept" in login("nobody", code=None, OS_TOKEN="made-up")
     token = account("hr").session.auth.get_access(account("hr").session)
     expires = re.search(r'"expires": ?"([^"]+)"', login("hr", OS_TOKEN=token.auth_token))[1]
