@@ -127,9 +127,11 @@ def volumes_during_backups():
     with slow_backup(server) as job:
         server.detach(volume)
         assert_gave_way(job)
-    until("Nova's attempt has ended", lambda: cloud.volume(volume).status == "in-use")
-    assert server.detach(volume).ok
-    until("the second attempt works", lambda: cloud.volume(volume).status == "available")
+    until("Nova's attempt has ended", lambda: cloud.volume(volume).status != "detaching")
+    if cloud.volume(volume).status == "in-use":
+        assert server.detach(volume).ok
+    until("the volume is detached", lambda: cloud.volume(volume).status == "available")
+    assert list(server.disks()) == ["vda"]
     how_read()
 
 
@@ -152,15 +154,16 @@ def with_lock():
 
 def migration():
     server = Server.named(SERVER, "hr")
+    target = next(node for node in cloud.NODES if node != server.node)
     how_read()
     with slow_backup(server) as job:
-        server.act("os-migrateLive", "ACTIVE", {"host": "node2", "block_migration": "auto"}, by="admin")
-        assert server.node == "node2"
+        server.act("os-migrateLive", "ACTIVE", {"host": target, "block_migration": "auto"}, by="admin")
+        assert server.node == target
         assert_gave_way(job)
     server.write("vda", 0x72)
     before = server.copies()
-    until("the item follows", lambda: item(NAME)["machine_at"] == "node2" and source(NAME)["state"] == "true")
-    assert back_up(NAME)["worker"] == "node2" and source(NAME)["state"] == "true"
+    until("the item follows", lambda: item(NAME)["machine_at"] == target and source(NAME)["state"] == "true")
+    assert back_up(NAME)["attempts"][-1]["worker"] == target and source(NAME)["state"] == "true"
     assert how_read() == "changes"
     server.write("vda", 0x66)
     server.stop()

@@ -55,7 +55,8 @@ start() {
         name=${service%@*} host=cloud
         [[ $service != *@* ]] || host=${service#*@}
         case $name in
-        mariadb) daemon mysql mariadbd --innodb-buffer-pool-size=64M --innodb-flush-log-at-trx-commit=2 --debug-no-sync --skip-name-resolve ;;
+        # Nova does not repeat a transaction that snapshot isolation has ended.
+        mariadb) daemon mysql mariadbd --innodb-snapshot-isolation=0 --innodb-buffer-pool-size=64M --innodb-flush-log-at-trx-commit=2 --debug-no-sync --skip-name-resolve ;;
         rabbitmq) daemon rabbitmq env RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS='+S 1:1 +sbwt none +sbwtdcpu none +sbwtdio none' /usr/lib/rabbitmq/bin/rabbitmq-server ;;
         memcached) daemon memcache memcached -l 127.0.0.1 -t 1 ;;
         ovsdb) daemon root ovsdb-server /etc/openvswitch/lab.db --remote=punix:/run/openvswitch/db.sock --remote=ptcp:6640:127.0.0.1 ;;
@@ -121,7 +122,7 @@ configure_services() {
     } >/etc/glance/glance-api.conf
     {
         settings nova enabled_apis=osapi_compute compute_driver=libvirt.LibvirtDriver allow_resize_to_same_host=true \
-            initial_cpu_allocation_ratio=16 initial_disk_allocation_ratio=8 shutdown_timeout=20
+            initial_cpu_allocation_ratio=16 initial_disk_allocation_ratio=8 default_ephemeral_format=ext4 shutdown_timeout=20
         database api_database nova_api
         account placement
         account neutron

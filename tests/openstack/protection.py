@@ -20,6 +20,7 @@ def set_up(guide):
     """shop has `web`, with a file disk and a volume, and the volume `spare`. hr has `web`, too."""
     fails("no usable entry", "provider", "add", "cloud", "openstack", "cloud=nowhere")
     fails("no setting `colour`", "provider", "add", "cloud", "openstack", "cloud=backup", "colour=red")
+    fails("no file /nowhere", "provider", "add", "cloud", "openstack", "cloud=backup", "clouds_file=/nowhere")
     assert not Path("/etc/tresor/providers/cloud.toml").exists()
     guide.follow("Set up")
     Server.create("web", volumes=[new_volume("web-files")])
@@ -54,8 +55,11 @@ def tags():
     server.tag("nightly")
     until("a shorter retention is refused", lambda: "would keep fewer of its points" in warnings())
     server.tag("nigthly")
-    until("an unknown policy is a problem", lambda: "nigthly, which no rule offers" in warnings())
-    assert "which no rule offers" in sh("tresor", "--cluster", "prod", "item", "discover")
+    until(
+        "an unknown policy is a problem",
+        lambda: "nigthly, but it may choose only one of: nightly, archive" in warnings(),
+    )
+    assert "may choose only" in sh("tresor", "--cluster", "prod", "item", "discover")
     server.tag(None)
     until("the item is retired", lambda: item("web.hr").get("retired") == "untagged")
     server.tag("nightly")
@@ -105,22 +109,24 @@ def shared_volumes():
 def ephemeral_ceph():
     """Root, ephemeral and swap disks in Ceph, also while the server is off."""
     sh("lab", "ephemeral", "node2", "rbd")
-    server = Server.create("rados", node="node2", flavor="roomy", policy="nightly")
-    server.write("vda", 0x61)
-    server.write("vdb", 0x62, offset=512 * cloud.MIB)
-    assert set(reads(back_up(protected("rados.shop")))) == {"vda", "vdb"}, "swap is excluded"
-    server.write("vda", 0x63)
-    assert set(reads(back_up("rados.shop")).values()) == {"changes"}
-    before = {target: server.copy(target) for target in ("vda", "vdb")}
-    server.stop()
-    back_up("rados.shop")
-    assert source("rados.shop")["state"] == "true"
-    server.start().write("vda", 0x66)
-    server.stop()
-    tresor("restore", "rados.shop", "--in-place")
-    server.start().assert_has(before)
-    server.delete()
-    sh("lab", "ephemeral", "node2", "qcow2")
+    try:
+        server = Server.create("rados", node="node2", flavor="roomy", policy="nightly")
+        server.write("vda", 0x61)
+        server.write("vdb", 0x62, offset=512 * cloud.MIB)
+        assert set(reads(back_up(protected("rados.shop")))) == {"vda", "vdb"}, "swap is excluded"
+        server.write("vda", 0x63)
+        assert set(reads(back_up("rados.shop")).values()) == {"changes"}
+        before = {target: server.copy(target) for target in ("vda", "vdb")}
+        server.stop()
+        back_up("rados.shop")
+        assert source("rados.shop")["state"] == "true"
+        server.start().write("vda", 0x66)
+        server.stop()
+        tresor("restore", "rados.shop", "--in-place")
+        server.start().assert_has(before)
+        server.delete()
+    finally:
+        sh("lab", "ephemeral", "node2", "qcow2")
 
 
 def outage():

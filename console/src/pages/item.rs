@@ -85,6 +85,8 @@ struct Page {
     tags: Vec<String>,
     standing: ItemState,
     protected: bool,
+    /// Why its manager has ended its protection; empty if none has.
+    retired: String,
     is_copy: bool,
     alarm: Option<Alarm>,
     reasons: Vec<String>,
@@ -447,6 +449,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
             .collect(),
         standing,
         protected: item.protected,
+        retired: item.retired.clone(),
         is_copy: !item.copy_of.is_empty(),
         alarm: alarm(&item, standing, &reasons, &ask),
         reasons,

@@ -170,6 +170,8 @@ struct Page {
     is_machine: bool,
     /// The provider of the item's manager; empty: none.
     manager: String,
+    /// The item has disks that a restore can overwrite.
+    has_own_disks: bool,
     way: RestoreMode,
     own_host: String,
     disks: Vec<String>,
@@ -232,6 +234,7 @@ pub(crate) async fn show(ask: RequestContext) -> Result<Reply, PageError> {
         files_url: url("/files", &[("point", &point.id)]),
         is_machine: is_machine(&item),
         manager: item.manager.clone(),
+        has_own_disks: item.manager.is_empty() || is_machine(&item) && item.retired.is_empty(),
         way: wish.way,
         own_host: host_of(&item).to_owned(),
         disks: spec.disks.iter().map(|disk| disk.name.clone()).collect(),

@@ -12,7 +12,6 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, WorkerId};
 use tresor_vocabulary::provider::machine_id;
 use tresor_vocabulary::targets::{IMAGES, plain_name};
-use tresor_vocabulary::values::Retirement;
 
 use super::error::{RequestError, found};
 use super::scope::{has_item, own_machine_at};
@@ -43,15 +42,7 @@ pub fn settle(
     let item = found(state.items().get(&id), "item", id)?;
     // ◆ The target was checked for this point, so a newer one or a renamed item must not take its place.
     request.point = point.to_string();
-    if is_open && let Some(why) = state.retired(id).filter(|why| *why != Retirement::Untagged) {
-        return Err(RequestError::Held {
-            why: format!("the machine of item {} is {why}", item.spec.name),
-            hint: format!(
-                "restore it as a new machine, with --provider {}",
-                state.managed(id).map_or("", |row| &row.provider)
-            ),
-        });
-    }
+    check_managed(state, id, is_open || scope.is_limited() && request.provider.is_empty(), request)?;
     let own_vm = machine_of(state, id).filter(|_| item.protected).map(|machine| {
         let seen = presence.machines().place(machine);
         seen.map_or(&item.spec.name, |(_, seen)| &seen.name)
@@ -93,6 +84,34 @@ pub fn settle(
             "path",
             "is missing, and the item has no disk files of its own",
         ))
+    }
+}
+
+/// Refuses the targets that a manager's machine does not have, and names the restore that works.
+fn check_managed(
+    state: &State,
+    item: ItemId,
+    needs_own_target: bool,
+    request: &v1::StartRestoreRequest,
+) -> Result<(), RequestError> {
+    let Some(row) = state.managed(item).filter(|_| needs_own_target) else {
+        return Ok(());
+    };
+    let name = convert::item_name(state, item);
+    let why = match row.retired() {
+        Some(why) => format!("the machine of item {name} is {why}"),
+        None if machine_of(state, item).is_none() => format!("item {name} is never restored in place"),
+        None if !request.path.is_empty() && request.machine.is_none() => return Err(foreign_in_cloud(&row.provider)),
+        None => return Ok(()),
+    };
+    let hint = format!("restore it as a new machine, with --provider {}", row.provider);
+    Err(RequestError::Held { why, hint })
+}
+
+fn foreign_in_cloud(provider: &str) -> RequestError {
+    RequestError::Denied {
+        why: String::from("your role may write only to the item's own disks, or to a new machine"),
+        hint: format!("leave out the path, and use --in-place or --provider {provider}"),
     }
 }
 

@@ -49,6 +49,9 @@ class Api:
     @staticmethod
     def connect(cloud: str, clouds_file: str) -> "Api":
         if clouds_file:
+            # The SDK would go on to its usual files, which may name another cloud.
+            if not os.path.isfile(clouds_file):
+                raise Failure("invalid", f"there is no file {clouds_file}")
             os.environ["OS_CLIENT_CONFIG_FILE"] = clouds_file
         try:
             sdk = importlib.import_module("openstack")

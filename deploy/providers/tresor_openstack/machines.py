@@ -121,7 +121,7 @@ class Server:
     @property
     def policy(self) -> str:
         """Two tags give a name that no policy has, so their owner gets a warning."""
-        return " and ".join(self.policies)
+        return " and ".join(self.policies) + (" at once" if len(self.policies) > 1 else "")
 
     @property
     def has_disks(self) -> bool:

@@ -108,7 +108,7 @@ class Planner:
                 self.match("flavor", list(plan.member.each("compute", "/flavors/detail")), server["flavor"]) or {}
             )
             self.plan_ports(server)
-            plan.warnings.append("the server gets a new id, boots from a new volume, and is started by Nova")
+            plan.warnings.append(f"server {plan.name} gets a new id, boots from a new volume, and is started by Nova")
             if plan.flavor.get("OS-FLV-EXT-DATA:ephemeral"):
                 plan.warnings.append("the flavor adds an empty ephemeral disk, and the old one becomes a volume")
         self.check_name()
@@ -207,9 +207,7 @@ class Planner:
         else:
             rows = plan.member.each("block_storage", "/volumes/detail", name=plan.name)
         if any(row["name"] == plan.name and UNFINISHED_KEY not in row["metadata"] for row in rows):
-            plan.problems.append(
-                f"the project has a {kind} named {plan.name} (use --provider PROVIDER:NAME with another name)"
-            )
+            plan.problems.append(f"the project has a {kind} named {plan.name} (restore it alone, under another name)")
 
     def check_quotas(self) -> None:
         plan = self.plan

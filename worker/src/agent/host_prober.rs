@@ -174,6 +174,12 @@ impl HostProber {
         let reader = opened.reader(None);
         let rollback = match rollback::prepare(self.machines.as_ref(), (&reader, &point), work, asked).await {
             Ok(Ok(rollback)) => rollback,
+            // A managed VM gets no new images instead.
+            Err(error) if asked.is_managed => {
+                let mut plan = v1::RestorePlan::default();
+                refuse(&mut plan, &error, vault);
+                return Ok(plan);
+            }
             other => {
                 let work = rollback::to_new_images(work, "JOB");
                 let mut plan = Box::pin(self.plan((&work, false), vault, false)).await?;

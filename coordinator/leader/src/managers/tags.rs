@@ -15,8 +15,10 @@ use crate::rules::protecting_managed;
 /// Why a tag has no effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TagProblem {
-    #[error("its tag chooses policy {0}, which no rule offers")]
-    NotOffered(String),
+    #[error("its tag chooses policy {0}, but no rule of its provider applies to it")]
+    NoRule(String),
+    #[error("its tag chooses policy {tag}, but it may choose only one of: {}", offered.join(", "))]
+    NotOffered { tag: String, offered: Vec<String> },
     #[error("its tag chooses policy {0}, which would keep fewer of its points; only an admin may make that change")]
     Shortens(String),
     #[error("its tag chooses policy {0}, and under the two-person rule only admins may change its policy")]
@@ -55,19 +57,25 @@ pub fn would_shorten(state: &State, item: ItemId, chosen: PolicyId) -> bool {
 
 fn offered(state: &State, (name, rule): (&str, &RuleSpec)) -> Vec<PolicyId> {
     let mut policies = state.rule_options(name).offered_policies;
-    policies.push(rule.policy);
+    if !policies.contains(&rule.policy) {
+        policies.push(rule.policy);
+    }
     policies
 }
 
 /// The wish of a machine without regard to its points.
 pub(crate) fn wish(state: &State, rule: (&str, &RuleSpec), tag: &str) -> Wish {
-    let is_named = |id: &PolicyId| state.policies().get(id).is_some_and(|policy| policy.spec.name == tag);
+    let name_of = |id: &PolicyId| Some(&state.policies().get(id)?.spec.name);
+    let is_named = |id: &PolicyId| name_of(id).is_some_and(|name| name == tag);
     match tag {
         "" if state.rule_options(rule.0).awaits_tenant => Wish::NoBackups,
         "" => Wish::Policy(rule.1.policy),
         _ => match offered(state, rule).into_iter().find(is_named) {
             Some(policy) => Wish::Policy(policy),
-            None => Wish::Refused(TagProblem::NotOffered(tag.to_owned())),
+            None => Wish::Refused(TagProblem::NotOffered {
+                tag: tag.to_owned(),
+                offered: offered(state, rule).iter().filter_map(name_of).cloned().collect(),
+            }),
         },
     }
 }
@@ -113,7 +121,7 @@ pub fn problem(state: &State, rules: &[(&str, &Rule)], id: MachineId, machine: &
         }
         None => match protecting_managed(state, rules, id, machine) {
             Some(rule) => wish(state, rule, &machine.tag),
-            None => Wish::Refused(TagProblem::NotOffered(machine.tag.clone())),
+            None => Wish::Refused(TagProblem::NoRule(machine.tag.clone())),
         },
     };
     match wish {

@@ -144,7 +144,11 @@ impl Cloud {
 #[test]
 fn only_a_tag_with_an_offered_policy_protects_a_server() {
     let mut cloud = Cloud::new();
-    for (tag, problem) in [("", None), ("gold", Some(TagProblem::NotOffered("gold".into())))] {
+    let not_offered = TagProblem::NotOffered {
+        tag: "gold".into(),
+        offered: vec!["short".into(), "long".into()],
+    };
+    for (tag, problem) in [("", None), ("gold", Some(not_offered))] {
         cloud.list(vec![server(WEB, tag)]);
         assert_eq!(
             (cloud.story.state.protected_machine(WEB), cloud.problem()),

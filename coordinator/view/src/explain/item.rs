@@ -26,6 +26,9 @@ pub(crate) fn explain_item(seen: ClusterView<'_>, scope: &Scope, id: ItemId) -> 
             points => format!("{points} of its points are left"),
         };
         say(format!("It is not protected, so Tresor does not back it up; {left}."));
+        if let Some(why) = state.retired(id) {
+            say(format!("Its manager has retired it, because its machine is {why}."));
+        }
     }
     if item.protected && item.failures > 0 {
         say(format!("It fails: {}.", failing_because(item).trim_end_matches('.')));

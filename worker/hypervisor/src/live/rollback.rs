@@ -447,7 +447,7 @@ async fn has_stopped_vm(
     if hypervisor.state(machine).await? != VmRunState::Off || hypervisor.saved().await?.contains(&machine) {
         return Err(LiveError::Provider {
             kind: Kind::Invalid,
-            message: format!("VM {name} is not shut off"),
+            message: String::from("the VM is not shut off"),
             hint: String::from("stop it through its manager, and repeat this command"),
         });
     }
