@@ -86,23 +86,25 @@ def leaving_nothing():
 
 def failed_restores():
     web, shop = Server.named("web"), project_id("shop")
+    name = item_of(web.id)
     web.write_noise("vdb", 64 * MIB, 24 * MIB)
-    back_up("web.shop")
-    restore = ["restore", "web.shop", "--provider", "cloud:unlucky"]
+    back_up(name)
+    restore = ["restore", name, "--provider", "cloud:unlucky"]
     sh("openstack", "quota", "set", "--force", "--instances", "1", shop)
-    with leaving_nothing():
-        maps = ["--map", "flavor:tiny=huge", "--map", "network:lan=wan"]
-        said = fails("quota `instances`", *restore, *maps, "--dry-run")
-        assert "no flavor huge" in said and "no network wan" in said, said
-        fails("quota `instances`", *restore)
-        fails("knows no kind colour", *restore, "--map", "colour:red=blue")
-    sh("openstack", "quota", "set", "--force", "--instances", "50", shop)
+    try:
+        with leaving_nothing():
+            refused = tresor(*restore, "--map", "flavor:tiny=huge", "--map", "network:lan=wan", "--dry-run")["refused"]
+            assert all(lack in refused for lack in ("no flavor huge", "no network wan", "quota `instances`")), refused
+            fails("quota `instances`", *restore)
+            fails("knows no kind colour", *restore, "--map", "colour:red=blue")
+    finally:
+        sh("openstack", "quota", "set", "--force", "--instances", "50", shop)
 
     with leaving_nothing(), cloud.only_on("no node"):
         fails("Nova could not start the server", *restore)
 
     def is_writing():
-        return any(volume.status == "restoring-backup" for volume in cloud.volumes_named("unlucky-vda"))
+        return len(list(admin().block_storage.volumes(all_projects=True, status="restoring-backup"))) == 2
 
     with leaving_nothing():
         job = tresor(*restore, "--limit-download", "200kB/s", "--detach")["job"]
@@ -153,13 +155,17 @@ def drill():
     Server.create("after-drill", "hr").delete()
 
 
+def item_of(id):
+    """A restored machine's item has a name of its own."""
+    names = until("its item", lambda: [name for name, row in cluster.items().items() if id in row["machine"]])
+    return protected(names[0])
+
+
 def whole_project(guide):
-    web, db = Server.named("web"), Server.named("db")
-    name_of_db = until(
-        "the restored db is an item", lambda: [name for name, row in cluster.items().items() if row["machine"] == db.id]
-    )[0]
-    before = {"web": fresh_point(web, "web.shop", 0x37), "db": fresh_point(db, name_of_db, 0x47)}
-    spare = cloud.volumes_named("spare")[0].id
+    web, db, spare = Server.named("web"), Server.named("db"), cloud.volumes_named("spare")[0].id
+    names = [item_of(id) for id in (web.id, db.id, spare)]
+    before = {"web": fresh_point(web, names[0], 0x37), "db": fresh_point(db, names[1], 0x47)}
+    back_up(names[2])
     spare_bytes, addresses = cloud.copy_of(cloud.rbd(f"volumes/volume-{spare}")), web.addresses()
     for row in account("shop").compute.servers():
         Server(row.id, "shop").delete()
@@ -169,7 +175,7 @@ def whole_project(guide):
             lambda volume=volume: not any(row.attachments for row in cloud.volumes_named(volume.name)),
         )
         account("shop").block_storage.delete_volume(volume)
-    for name in "web.shop", name_of_db, "spare.shop":
+    for name in names:
         until(f"{name} is retired", lambda name=name: item(name).get("retired") == "deleted")
     others = resources()
     guide.follow("Bring a project back")

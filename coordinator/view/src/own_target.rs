@@ -42,7 +42,12 @@ pub fn settle(
     let item = found(state.items().get(&id), "item", id)?;
     // ◆ The target was checked for this point, so a newer one or a renamed item must not take its place.
     request.point = point.to_string();
-    check_managed(state, id, is_open || scope.is_limited() && request.provider.is_empty(), request)?;
+    check_managed(
+        state,
+        id,
+        is_open || scope.is_limited() && request.provider.is_empty(),
+        request,
+    )?;
     let own_vm = machine_of(state, id).filter(|_| item.protected).map(|machine| {
         let seen = presence.machines().place(machine);
         seen.map_or(&item.spec.name, |(_, seen)| &seen.name)
