@@ -33,9 +33,11 @@ def prepare(suite: Suite, all_suites: Sequence[Suite], only: re.Pattern[str]) ->
     has_tests = suite.tests != suites.Selection()
     runner = ["test-runner"] if has_tests else []
     subprocess.run(["scripts/install-deps.sh", "build", *runner, *suite.tools], check=True)
+    # A suite without tests builds them, too: its checks run the program that comes with them.
+    if suite.targets:
+        suites.build_tests(suite.targets)
     if not has_tests:
         return []
-    suites.build_tests(suite.targets)
     listed = suites.list_tests(suite.targets)
     tests = [test for test in listed if suites.owner(all_suites, test) is suite and only.search(test.name)]
     suites.run_builds(suite, tests)

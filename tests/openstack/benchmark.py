@@ -11,6 +11,8 @@ DATA = 1024 * MIB
 # One night rewrites 1 % of the volume, in scattered runs of this size.
 RUN = 256 * 1024
 NIGHTS = 3
+# Beside the changes, each backup compares 3 % of the unchanged data, and at most 256 MiB.
+SAMPLES = 0.03 * DATA
 
 
 def stored(bucket):
@@ -49,11 +51,11 @@ def nights():
         # cinder-backup changes the volume's state, to which a backup would give way. So they take turns.
         seconds, bytes, report = measured("backups", lambda: tresor("backup", "--item", name))
         ours.append((seconds, bytes))
-        read.append(report["bytes_read"] / DATA)
+        read.append(report["bytes_read"])
         theirs.append(measured("volumebackups", lambda: cinder_backup(volume, is_incremental=True))[:2])
     sh("lab", "stop", "cinder-backup")
     for tool, runs in ("Tresor", ours), ("cinder-backup", theirs):
         seconds, bytes = map(statistics.median, zip(*runs, strict=True))
         print(f"{tool}: a night takes {seconds:.1f} s, and stores {bytes / MIB:.1f} MiB")
-    print(f"Tresor reads {statistics.median(read):.2%} of the volume")
-    assert max(read) <= 0.02, read
+    print(f"Tresor reads {statistics.median(read) / MIB:.1f} MiB of {DATA // MIB} MiB, with its samples")
+    assert max(read) <= 0.02 * DATA + SAMPLES, read

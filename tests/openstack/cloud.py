@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import json
+import re
 import subprocess
 import time
 from pathlib import Path
@@ -177,7 +178,9 @@ class Server:
 
     def qemu_io(self, target, command):
         device = f"/machine/peripheral/{self.disks()[target].find('alias').get('name')}/virtio-backend"
-        self.virsh("qemu-monitor-command", "--hmp", f'qemu-io -d {device} "{command}"')
+        # The monitor reports a failure only as text.
+        said = self.virsh("qemu-monitor-command", "--hmp", f'qemu-io -d {device} "{command}"')
+        assert not re.search("error|failed", said, re.IGNORECASE), said
 
     def write(self, target, byte, offset=8 * MIB, length=MIB):
         """Writes through the running QEMU, as its guest would."""

@@ -125,6 +125,12 @@ class Runners(unittest.TestCase):
         self.run_suites("--suites=disks", code=1)
         self.assertEqual(self.results()[2], "failed")
 
+    def test_a_suite_of_checks_builds_the_program_first(self):
+        cloud = '[suite.cloud]\nabout = "fourth"\nroot = false\nchecks.story = "ls ../built"'
+        self.write("clone/tests/suites.toml", SUITES + cloud)
+        self.script("bin/cargo", "touch ../built")
+        self.run_suites("--suites=cloud")
+
     def test_a_choice_of_nothing_is_an_error(self):
         self.assertIn("no suite disk;", self.call("long_tier.py", "run", "--suites=disk", code=1))
         self.assertIn("no test", self.call("long_tier.py", "run", "--only=tape", code=1))
