@@ -1,9 +1,9 @@
 """Nova's actions between backups, and during them."""
 
 import contextlib
-from pathlib import Path
 
 import cloud
+import cluster
 from cloud import MIB, Server, account, admin, new_volume, until
 from cluster import back_up, finished, item, protected, source, tresor
 from protection import reads
@@ -138,16 +138,10 @@ def volumes_during_backups():
 def with_lock():
     server, volume = Server.named(SERVER, "hr"), cloud.volumes_named("growing")[0].id
     server.attach(volume)
-    file = Path("/etc/tresor/providers/cloud.toml")
-    settings, old = file.read_text(), cloud.sh("pgrep", "-f", "providers/openstack").split()
-    file.write_text(f"{settings}lock = true\n")
-    try:
-        until("the provider starts anew", lambda: not any(Path(f"/proc/{pid}").exists() for pid in old))
+    with cluster.changed_provider("lock = true"):
         with slow_backup(server):
             assert server.detach(volume).status_code == 409
         until("the lock ends", lambda: not server.row()["locked"])
-    finally:
-        file.write_text(settings)
     assert server.detach(volume).ok
     until("the detach", lambda: cloud.volume(volume).status == "available")
 
@@ -172,3 +166,38 @@ def migration():
     with slow_backup(server):
         server.delete()
     until("the item is retired", lambda: item(NAME).get("retired") == "deleted")
+
+
+def evacuation():
+    """A node fails, and returns with an outdated copy of the server. No point comes from that copy."""
+    server = Server.create("stranded", "hr", node="node2", policy="nightly")
+    server.write("vda", 0x73)
+    back_up(protected("stranded.hr"))
+    (service,) = admin().compute.services(binary="nova-compute", host="node2")
+
+    def set_down(is_down):
+        return admin().compute.put(f"/os-services/{service.id}", json={"forced_down": is_down}, microversion="2.79").ok
+
+    cluster.stop("node2")
+    cloud.sh("lab", "stop", "nova-compute@node2")
+    server.virsh("destroy")
+    try:
+        assert set_down(True)
+        server.act("evacuate", "ACTIVE", {"host": "node1"}, by="admin")
+        server.write("vda", 0x74)
+        assert back_up("stranded.hr")["attempts"][-1]["worker"] == "node1"
+        server.write("vda", 0x75)
+        before = server.copies()
+        server.stop()
+        cluster.start_worker("node2")
+        cluster.await_workers()
+        job = back_up("stranded.hr")
+        assert job["attempts"][-1]["worker"] == "node1" and source("stranded.hr")["state"] == "true"
+        tresor("restore", job["point"], "--disk", "vda", "--to", "control:/var/tmp/point.raw", "--overwrite")
+        cloud.assert_same("/var/tmp/point.raw", before["vda"])
+    finally:
+        cluster.stop("node2")
+        cluster.start_worker("node2")
+        cloud.sh("lab", "restart_compute", "node2")
+        until("the node is up", lambda: set_down(False))
+    server.delete()

@@ -9,6 +9,7 @@
 #   lab start|stop NAME[@HOST]…   controls services; /var/log/lab has their logs
 #
 # Unlike production, it has no DHCP, router, firewall or AppArmor, and one account for all services.
+# The volume type `nfs` uses the real NFS drivers of Cinder and Nova, but their share is a bind mount.
 set -euo pipefail
 address=198.51.100.1
 nodes=(node1 node2)
@@ -146,11 +147,13 @@ configure_services() {
         section agent root_helper=env report_interval=60
     } >/etc/neutron/neutron.conf
     {
-        settings cinder enabled_backends=ceph quota_volumes=50 backup_driver=cinder.backup.drivers.s3.S3BackupDriver \
+        settings cinder enabled_backends=ceph,nfs quota_volumes=50 backup_driver=cinder.backup.drivers.s3.S3BackupDriver \
             "backup_s3_endpoint_url=http://$address:9000" backup_s3_store_access_key=laboratory backup_s3_store_secret_key=laboratory
         account nova
         section ceph volume_driver=cinder.volume.drivers.rbd.RBDDriver rbd_pool=volumes rbd_user=cinder rbd_ceph_conf=/etc/ceph/ceph.conf \
-            "rbd_secret_uuid=$ceph_id" enable_deferred_deletion=false
+            "rbd_secret_uuid=$ceph_id" enable_deferred_deletion=false volume_backend_name=ceph
+        section nfs volume_driver=cinder.volume.drivers.nfs.NfsDriver volume_backend_name=nfs nas_host=cloud nas_share_path=/exports \
+            nas_secure_file_operations=false nas_secure_file_permissions=false
     } >/etc/cinder/cinder.conf
     {
         section global "fsid=$ceph_id" "mon_host=$address" admin_socket= log_file= paxos_propose_interval=0.05 \
@@ -167,6 +170,7 @@ configure() {
     printf '%032x\n' 1 >/etc/machine-id
     mkdir -p /etc/{keystone,openstack,tresor}
     usermod -aG libvirt nova
+    useradd --system --home-dir /var/lib/tresor --groups libvirt,libvirt-qemu tresor
     printf '%s\n' 'security_driver = "none"' 'cgroup_controllers = []' 'namespaces = []' 'remember_owner = 0' >/etc/libvirt/qemu.conf
     printf '%s\n' 'unix_sock_group = "libvirt"' 'unix_sock_rw_perms = "0770"' 'auth_unix_rw = "none"' \
         'listen_tls = 0' 'listen_tcp = 1' 'auth_tcp = "none"' 'host_uuid_source = "machine-id"' >/etc/libvirt/libvirtd.conf
@@ -185,6 +189,11 @@ configure() {
         chmod +x "/usr/local/bin/$name"
     done
     section Filters 'privsep: CommandFilter, privsep-helper, root' >/etc/nova/rootwrap.d/lab.filters
+    mkdir -p /exports /etc/cinder/rootwrap.d
+    mount -t tmpfs -o size=8g exports /exports
+    # shellcheck disable=SC2016
+    printf '#!/bin/sh\n[ $# = 0 ] || mount --bind "${1#*:}" "$2"\n' >/usr/sbin/mount.nfs
+    chmod +x /usr/sbin/mount.nfs
     ovsdb-tool create /etc/openvswitch/lab.db
 }
 
@@ -312,7 +321,9 @@ cloud = openstack.connect()
 cloud.compute.create_flavor(name="tiny", ram=64, vcpus=1, disk=1)
 cloud.compute.create_flavor(name="small", ram=96, vcpus=1, disk=2)
 cloud.compute.create_flavor(name="roomy", ram=64, vcpus=1, disk=1, ephemeral=1, swap=8)
-cloud.block_storage.create_type(name="shared", extra_specs={"multiattach": "<is> True"})
+cloud.block_storage.update_type_extra_specs(cloud.block_storage.find_type("__DEFAULT__"), volume_backend_name="ceph")
+cloud.block_storage.create_type(name="shared", extra_specs={"volume_backend_name": "ceph", "multiattach": "<is> True"})
+cloud.block_storage.create_type(name="nfs", extra_specs={"volume_backend_name": "nfs"})
 for name, addresses in ("lan", "192.0.2.0/24"), ("other", "203.0.113.0/24"):
     network = cloud.network.create_network(name=name, is_shared=True)
     cloud.network.create_subnet(network_id=network.id, cidr=addresses, ip_version=4, is_dhcp_enabled=False)

@@ -1,5 +1,6 @@
 """Tresor in the lab: a coordinator and a gateway on the controller, and a source worker on each compute node."""
 
+import contextlib
 import json
 import os
 import shutil
@@ -82,16 +83,51 @@ def stop(name):
         subprocess.run(["pkill", f"-{signal.SIGKILL.value}", "--session", str(pid)])
 
 
-def start_worker(name):
-    host = name if name in NODES else "cloud"
-    words = ["worker", "start", "--join", ADDRESS, "--token-file", HOME / f"{name}.token", "--name", name]
-    uri = "qemu:///system" if name in NODES else "off"
-    start(name, host, "tresor", "--home", HOME / name, *words, TRESOR_MACHINES_URI=uri)
+def as_the_unit(name):
+    """The lab has no systemd. These words give a worker the user, capabilities and file systems of its unit."""
+    capabilities, writable = "+dac_read_search", [HOME / name, "/var/tmp"]
+    if name in NODES:
+        capabilities += ",+dac_override,+chown,+fowner,+sys_ptrace"
+        writable.append("/var/lib/nova/instances")
+    script = "".join(f"mount --bind {folder} {folder}; " for folder in writable)
+    script += 'mount -o remount,bind,ro /; umask 077; exec "$@"'
+    user = ["--reuid=tresor", "--regid=tresor", "--init-groups", "--no-new-privs"]
+    user += [f"--inh-caps={capabilities}", f"--ambient-caps={capabilities}"]
+    return ["unshare", "--mount", "sh", "-ec", script, "-", "setpriv", *user]
+
+
+def start_worker(name, is_root=False):
+    temporary = Path("/run", f"tresor-{name}")
+    for folder in HOME / name, temporary:
+        folder.mkdir(mode=0o700, exist_ok=True)
+        sh("chown", "-R", "tresor:tresor", folder)
+    words = ["tresor", "--home", HOME / name, "worker", "start", "--join", ADDRESS, "--name", name]
+    words += ["--token-file", HOME / f"{name}.token"]
+    host, uri = (name, "qemu:///system") if name in NODES else ("cloud", "off")
+    variables = {"TRESOR_MACHINES_URI": uri, "TMPDIR": str(temporary), "HOME": "/var/lib/tresor"}
+    start(name, host, *([] if is_root else as_the_unit(name)), *words, **variables)
+
+
+def await_workers():
+    until("all workers run", lambda: [row["state"] for row in tresor("worker", "list")["workers"]] == ["ready"] * 3)
 
 
 def install_provider():
     shutil.rmtree("/usr/lib/tresor/providers", ignore_errors=True)
     shutil.copytree(ROOT / "deploy/providers", "/usr/lib/tresor/providers")
+    shutil.copytree("/srv/files-image", "/usr/lib/tresor/files-image", dirs_exist_ok=True)
+
+
+@contextlib.contextmanager
+def changed_provider(setting):
+    file = Path("/etc/tresor/providers/cloud.toml")
+    settings, old = file.read_text(), sh("pgrep", "-f", "providers/openstack").split()
+    file.write_text(f"{settings}{setting}\n")
+    try:
+        until("the provider starts anew", lambda: not any(Path(f"/proc/{pid}").exists() for pid in old))
+        yield
+    finally:
+        file.write_text(settings)
 
 
 def run():
@@ -126,7 +162,7 @@ def run():
                 sh("lab", "on", name, "install", "-D", ROOT / "deploy/libvirt/tresor", hook)
                 sh("pkill", "-HUP", "--pidfile", f"/run/lab/libvirtd@{name}.pid")
         start_worker(name)
-    until("all workers run", lambda: [row["state"] for row in tresor("worker", "list")["workers"]] == ["ready"] * 3)
+    await_workers()
     if is_new:
         (HOME / "secret").write_text("laboratory")
         keys = ["--access-key-id", "laboratory", "--secret-file", HOME / "secret"]

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import cloud
 from cloud import Server, account, new_volume, project_id, sh, until
-from cluster import back_up, fails, item, items, protected, source, tresor
+from cluster import back_up, changed_provider, fails, item, items, protected, source, tresor
 
 
 def reads(job):
@@ -127,6 +127,36 @@ def ephemeral_ceph():
         server.delete()
     finally:
         sh("lab", "ephemeral", "node2", "qcow2")
+
+
+def other_back_end():
+    """A volume on NFS is read through its server, and comes back only as a new volume."""
+    server = Server.create("filer", policy="nightly", volumes=[new_volume("filer-data", volume_type="nfs")])
+    server.write("vdb", 0x64)
+    back_up(protected("filer.shop"))
+    server.write("vdb", 0x65, offset=32 * cloud.MIB)
+    assert reads(back_up("filer.shop"))["vdb"] == "changes" and source("filer.shop")["state"] == "true"
+    before = server.copies()
+    server.stop()
+    back_up("filer.shop")
+    assert source("filer.shop")["state"] == "true"
+    fails("not in Ceph", "restore", "filer.shop", "--in-place")
+    fails("set `scratch`", "restore", "filer.shop", "--provider", "cloud:filer-copy")
+    with changed_provider('scratch = "/var/tmp"'):
+        tresor("restore", "filer.shop", "--provider", "cloud:filer-copy")
+    copy = Server.named("filer-copy").wait("ACTIVE")
+    copy.assert_has(before)
+    assert [row.volume_type for row in cloud.volumes_named("filer-data")] == ["nfs", "nfs"]
+    copy.delete()
+    server.delete()
+
+    alone = new_volume("alone", volume_type="nfs", metadata={"tresor": "nightly"})
+    fails("only a running server can read it", "backup", "--item", protected("alone.shop"))
+    assert "alone.shop" in sh("tresor", "--cluster", "prod", "status")
+    for id in alone, *(row.id for row in cloud.volumes_named("filer-data")):
+        until("the volume is free", lambda id=id: cloud.volume(id).status == "available")
+        account("shop").block_storage.delete_volume(id)
+    until("the item ends", lambda: "alone.shop" not in items())
 
 
 def outage():

@@ -2,6 +2,7 @@
 
 import contextlib
 import subprocess
+from pathlib import Path
 
 import cloud
 import cluster
@@ -153,6 +154,31 @@ def drill():
     assert "unproven" in shown.stdout + shown.stderr, shown
     sh("lab", "restart_compute", "node1")
     Server.create("after-drill", "hr").delete()
+
+
+def single_file():
+    tree = Path("/var/tmp/tree")
+    tree.mkdir(exist_ok=True)
+    (tree / "salaries.txt").write_text("confidential")
+    sh("mke2fs", "-qF", "-t", "ext4", "-d", tree, "/var/tmp/tree.raw", "16M")
+    volume = new_volume("papers", "hr")
+    sh(
+        "qemu-img",
+        "convert",
+        "-n",
+        "-f",
+        "raw",
+        "-O",
+        "raw",
+        "/var/tmp/tree.raw",
+        cloud.rbd(f"volumes/volume-{volume}"),
+    )
+    server = Server.create("office", "hr", policy="nightly", volumes=[volume])
+    back_up(protected("office.hr"))
+    tresor("files", "get", "office.hr", "--disk", "vdb", "/salaries.txt", "--to", "/var/tmp/fetched", cluster="hr")
+    assert Path("/var/tmp/fetched/salaries.txt").read_text() == "confidential"
+    fails("there is no", "files", "ls", "web.shop", "/", cluster="hr")
+    server.delete()
 
 
 def item_of(id):

@@ -25,6 +25,7 @@ def main(program, *parts):
         for source in Path(program), CACHE / "servers/conda/bin/minio":
             (folder / "share" / source.name).unlink(missing_ok=True)
             shutil.copy(source, folder / "share")
+        shutil.copytree(CACHE / "files-image", folder / "share/files-image", dirs_exist_ok=True)
         story = ["python3", "-B", "-u", "/opt/tresor/tests/openstack/story.py", *parts]
         return subprocess.run([LAB, "run", folder, *story]).returncode
     finally:
