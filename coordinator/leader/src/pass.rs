@@ -14,7 +14,7 @@ use tresor_coordinator_state::rows::{Item, Point, Policy, VaultState};
 use tresor_coordinator_state::work::{BackupJob, GroupBackupJob};
 use tresor_coordinator_state::{State, UNDO_MS};
 use tresor_vocabulary::failure;
-use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId, WorkerId};
+use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, SessionId, VaultId, WorkerId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::backup_copies::PolicyCopies;
@@ -463,12 +463,18 @@ pub fn catalogues_due(state: &State, lent: &BTreeSet<VaultId>, now: Time) -> Vec
             .is_none_or(|(put_at, session)| now.since(put_at) >= catalogue_interval(state, *id, session.0));
         let ready = matches!(vault.state, VaultState::Ready(_)) && (vault.has_key() || lent.contains(id));
         // A new protection does not wait for other changes.
-        let is_urgent = state.has_unwritten_protection(*id);
+        let is_urgent = state.has_unwritten_protection(*id) || lacks_replicas(state, *id, vault.catalogue);
         if ready && (old || is_urgent) && vault.catalogue_is_behind() && state.open_upkeep(*id, false).is_none() {
             commands.push(catalogue(*id, now));
         }
     }
     commands
+}
+
+/// Whether the newest catalogue is older than the vault's first replica. A takeover would then not know that other stores exist.
+fn lacks_replicas(state: &State, vault: VaultId, catalogue: Option<(Time, SessionId)>) -> bool {
+    let written = catalogue.map_or(0, |(_, session)| session.0);
+    state.stores().get(&vault).is_some_and(|row| row.since > written)
 }
 
 /// How long changes wait after the catalogue with the number `written`, in milliseconds.

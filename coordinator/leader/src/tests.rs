@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tresor_coordinator_state::State;
 use tresor_coordinator_state::command::{
     AdoptedPoint, BootstrapSpec, Command, Completion, DiskSpec, ItemSpec, JobSpec, MemberSpec, Outcome, PolicySpec,
-    VaultClaim, VaultOrigin, VaultSpec, Work, WorkerCapabilities, WorkerSpec,
+    StoreSpec, VaultClaim, VaultOrigin, VaultSpec, Work, WorkerCapabilities, WorkerSpec,
 };
 use tresor_coordinator_state::entry::{Actor, Entry, Time};
 use tresor_coordinator_state::reply::Reply;
@@ -599,6 +599,34 @@ fn a_vault_gets_one_catalogue_job_when_it_is_behind() {
     let due = catalogues_due(&world.state, &nobody, world.now);
     assert_eq!(world.all(due), 1);
     assert_eq!(catalogues_due(&world.state, &nobody, world.now), [], "it waits already");
+}
+
+#[test]
+fn the_first_replica_gets_into_a_catalogue_at_once_and_other_changes_wait() {
+    let mut world = World::new();
+    let worker = world.ready_worker("w1");
+    let writes_catalogue = |world: &mut World| {
+        let Some(command) = catalogues_due(&world.state, &BTreeSet::new(), world.now).pop() else {
+            return false;
+        };
+        let job = JobId(world.done(command));
+        let counts = tresor_vocabulary::counts::Counts::default();
+        let epoch = world.lease(job, worker);
+        world.complete(job, epoch, Outcome::Done { counts });
+        true
+    };
+    world.item(10, VAULT, None);
+    assert!(writes_catalogue(&mut world));
+    let spec = StoreSpec {
+        url: String::from("s3://replica"),
+        region: String::new(),
+        follows: false,
+        replaces: None,
+    };
+    world.done(Command::AddStore { vault: VAULT, spec });
+    assert!(writes_catalogue(&mut world));
+    world.item(11, VAULT, None);
+    assert!(!writes_catalogue(&mut world));
 }
 
 #[test]
