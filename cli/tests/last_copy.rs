@@ -389,15 +389,17 @@ fn a_former_holder_is_fenced_and_what_it_acknowledged_returns_with_its_store() {
     acknowledged.extend([back_up(&old, 2), back_up(&old, 3)]);
     rename(&old, "cut off", "b");
 
+    rename(&old, "a", "cut off");
     new.json(&["vault", "take-over", "main", "--store", &b, "--recovery-kit", &kit]);
     acknowledged.push(back_up(&new, 4));
-    new.json(&["vault", "sweep", "main", "--now", "--yes"]);
+    let sweep = ["vault", "sweep", "main", "--now", "--yes"];
+    new.says(&sweep, 1, &["needs a resync first"]);
+    rename(&old, "cut off", "a");
     // The higher claim is only in the store that follows.
     old.says(&["backup", &old.text("web.img")], HELD, &["took the vault over"]);
     old.says(&["status", "--check"], 1, &["was taken over"]);
 
-    new.json(&["vault", "store", "add", "main", &a, "--yes"]);
-    new.json(&["vault", "sweep", "main", "--now", "--yes"]);
+    new.json(&sweep);
     let restored = points(&new).into_iter().map(|point| {
         let copy = new.text("back.img");
         new.json(&[

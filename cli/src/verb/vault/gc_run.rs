@@ -115,11 +115,12 @@ impl<'a> SweepWatcher<'a> {
             )));
         }
         for store in vault.stores.iter().filter(|_| self.app.is_node_brief()) {
-            if store.state() == Some(StoreState::Doubted)
-                && !store.error.is_empty()
-                && store.job > 0
-                && begins_late(&self.cluster.get_job(store.job).await?, Timestamp::now())
-            {
+            if store.state() != Some(StoreState::Doubted) || store.error.is_empty() || store.job == 0 {
+                continue;
+            }
+            // The error may come from an earlier command. An early retry then gets its chance.
+            let job = self.cluster.get_job(store.job).await?;
+            if begins_late(&job, Timestamp::now()) || has_failed_since(&job, self.app.now) {
                 return Ok(Some(format!(
                     "store {} needs a resync first, which fails: {}",
                     store.url, store.error
@@ -314,6 +315,15 @@ pub(super) fn failure(message: String) -> CliError {
 pub(super) fn begins_late(job: &Job, now: Timestamp) -> bool {
     let not_before = job.not_before.parse::<Timestamp>().ok();
     job.state() == Some(JobState::Queued) && not_before.is_some_and(|at| at.duration_since(now) > LATE)
+}
+
+/// Whether a job waits for its retry after an attempt that ended at `since` or later.
+fn has_failed_since(job: &Job, since: Timestamp) -> bool {
+    let ended = job
+        .attempts
+        .last()
+        .and_then(|last| last.ended.parse::<Timestamp>().ok());
+    is_put_off(job) && ended.is_some_and(|ended| ended >= since)
 }
 
 #[cfg(test)]
