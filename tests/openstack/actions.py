@@ -85,7 +85,7 @@ def slow_backup(server):
     finally:
         if tresor("job", "show", job)["state"] in ("queued", "running"):
             tresor("job", "cancel", job)
-        until("the job ends", lambda: tresor("job", "show", job)["state"] not in ("queued", "running"))
+        cluster.ended(job)
     assert item(NAME)["points"] == points
 
 

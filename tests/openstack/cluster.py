@@ -61,9 +61,13 @@ def back_up(name):
     return finished(job)
 
 
-def finished(job):
+def ended(job):
     until(f"job {job} ends", lambda: tresor("job", "show", job)["state"] in ("done", "failed", "cancelled"), 600)
-    shown = tresor("job", "show", job)
+    return tresor("job", "show", job)
+
+
+def finished(job):
+    shown = ended(job)
     assert shown["state"] == "done", shown
     return shown
 
@@ -96,7 +100,7 @@ def as_the_unit(name):
     return ["unshare", "--mount", "sh", "-ec", script, "-", "setpriv", *user]
 
 
-def start_worker(name, is_root=False):
+def start_worker(name):
     temporary = Path("/run", f"tresor-{name}")
     for folder in HOME / name, temporary:
         folder.mkdir(mode=0o700, exist_ok=True)
@@ -105,7 +109,7 @@ def start_worker(name, is_root=False):
     words += ["--token-file", HOME / f"{name}.token"]
     host, uri = (name, "qemu:///system") if name in NODES else ("cloud", "off")
     variables = {"TRESOR_MACHINES_URI": uri, "TMPDIR": str(temporary), "HOME": "/var/lib/tresor"}
-    start(name, host, *([] if is_root else as_the_unit(name)), *words, **variables)
+    start(name, host, *as_the_unit(name), *words, **variables)
 
 
 def await_workers():

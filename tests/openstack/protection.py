@@ -5,7 +5,7 @@ from pathlib import Path
 
 import cloud
 from cloud import Server, account, new_volume, project_id, sh, until
-from cluster import back_up, changed_provider, fails, item, items, protected, source, tresor
+from cluster import back_up, changed_provider, ended, fails, item, items, protected, source, tresor
 
 
 def reads(job):
@@ -102,7 +102,7 @@ def shared_volumes():
     until("the snapshot", lambda: "tresor-" in sh("rbd", "snap", "ls", f"volumes/volume-{doomed}"))
     account("hr").block_storage.delete_volume(doomed)
     until("the item ends", lambda: not items().get("doomed.hr", {}).get("protected"))
-    until("the job ends", lambda: tresor("job", "show", job)["state"] in ("done", "failed", "cancelled"))
+    ended(job)
     until("Ceph has nothing of it", lambda: not cloud.trash() and doomed not in sh("rbd", "ls", "volumes"))
 
 

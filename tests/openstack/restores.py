@@ -111,6 +111,7 @@ def failed_restores():
         job = tresor(*restore, "--limit-download", "200kB/s", "--detach")["job"]
         until("the restore writes", is_writing)
         tresor("job", "cancel", job)
+        cluster.ended(job)
 
     # The host loses its power, so nothing cleans up until the provider lists the cloud again.
     with leaving_nothing():
@@ -122,6 +123,7 @@ def failed_restores():
         tresor("job", "cancel", job)
         assert is_writing()
         cluster.start_worker("control")
+        cluster.ended(job)
 
 
 def other_cloud(guide):
