@@ -211,6 +211,8 @@ become_node() {
     mount -t tmpfs none /etc/openstack
     printf '%032x\n' "$2" >"$own/machine-id"
     mount --bind "$own/machine-id" /etc/machine-id
+    # As under systemd, Nova's later mounts reach the worker.
+    mount --make-rshared /
     section DEFAULT "my_ip=198.51.100.$2" >/var/lib/nova/host.conf
     echo $$ >"/run/lab/$1.host"
     exec sleep infinity

@@ -97,7 +97,7 @@ def as_the_unit(name):
     script += 'mount -o remount,bind,ro /; umask 077; exec "$@"'
     user = ["--reuid=tresor", "--regid=tresor", "--init-groups", "--no-new-privs"]
     user += [f"--inh-caps={capabilities}", f"--ambient-caps={capabilities}"]
-    return ["unshare", "--mount", "sh", "-ec", script, "-", "setpriv", *user]
+    return ["unshare", "--mount", "--propagation=slave", "sh", "-ec", script, "-", "setpriv", *user]
 
 
 def start_worker(name):

@@ -206,7 +206,9 @@ def whole_project(guide):
     for name in names:
         until(f"{name} is retired", lambda name=name: item(name).get("retired") == "deleted")
     others = resources()
-    guide.follow("Bring a project back")
+    # The project has also had a server with a volume on NFS.
+    with cluster.changed_provider('scratch = "/var/tmp"'):
+        guide.follow("Bring a project back")
     for name, copies in before.items():
         Server.named(name).wait("ACTIVE").assert_has(copies)
     assert Server.named("web").addresses() == addresses
