@@ -79,8 +79,9 @@ def slow_backup(server):
     server.write_noise("vda", 64 * MIB, 96 * MIB)
     points = item(NAME)["points"]
     job = tresor("backup", "--item", NAME, "--limit-upload", "200kB/s", "--detach")["job"]
-    until("the backup reads", lambda: server.is_backed_up_now() and tresor("job", "show", job)["stage"] == "reading")
     try:
+        until("libvirt has the job", server.is_backed_up_now)
+        until("the backup reads", lambda: tresor("job", "show", job)["stage"] == "reading")
         yield job
     finally:
         if tresor("job", "show", job)["state"] in ("queued", "running"):

@@ -170,7 +170,11 @@ class Server:
         return sh("lab", "on", self.node, "virsh", command, self.id, *words)
 
     def is_backed_up_now(self):
-        return "Backup" in self.virsh("domjobinfo")
+        # libvirt fails this call at the moment when a backup begins or ends.
+        words = ["lab", "on", self.node, "virsh", "domjobinfo", self.id]
+        done = subprocess.run(words, capture_output=True, text=True)
+        assert done.returncode == 0 or "backup job data missing" in done.stderr, done.stderr
+        return done.returncode != 0 or "Backup" in done.stdout
 
     def disks(self):
         elements = ElementTree.fromstring(self.virsh("dumpxml")).iterfind("devices/disk")
