@@ -192,6 +192,9 @@ def evacuation():
         server.stop()
         cluster.start_worker("node2")
         cluster.await_workers()
+        until("the two stopped copies are disputed", lambda: "item locate" in (source("stranded.hr").get("cure") or ""))
+        assert item("stranded.hr")["state"] == "at risk"
+        tresor("item", "locate", "stranded.hr", "--worker", "node1")
         job = back_up("stranded.hr")
         assert job["attempts"][-1]["worker"] == "node1" and source("stranded.hr")["state"] == "true"
         tresor("restore", job["point"], "--disk", "vda", "--to", "control:/var/tmp/point.raw", "--overwrite")
