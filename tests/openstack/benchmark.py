@@ -11,8 +11,7 @@ DATA = 1024 * MIB
 # One night rewrites 1 % of the volume, in scattered runs of this size.
 RUN = 256 * 1024
 NIGHTS = 3
-# Beside the changes, each backup compares 3 % of the unchanged data, and at most 256 MiB.
-SAMPLES = 0.03 * DATA
+SEGMENT = 4 * MIB
 
 
 def stored(bucket):
@@ -24,6 +23,13 @@ def measured(bucket, back_up):
     before, began = stored(bucket), time.monotonic()
     result = back_up()
     return time.monotonic() - began, stored(bucket) - before, result
+
+
+def checked(runs):
+    """What a backup reads to check the bitmap: 3 % of the unchanged segments, and the disk's end."""
+    segments = range(DATA // SEGMENT)
+    clean = set(segments[:-1]) - {run * RUN // SEGMENT for run in runs}
+    return (len(clean) * 3 // 100 + len(segments) - max(clean)) * SEGMENT
 
 
 def cinder_backup(volume, is_incremental):
@@ -44,18 +50,21 @@ def nights():
     tresor("backup", "--item", name)
     cinder_backup(volume, is_incremental=False)
 
-    ours, theirs, read = [], [], []
+    ours, theirs, read, for_changes = [], [], [], []
     for night in range(NIGHTS):
-        for run in random.Random(night).sample(range(8 * MIB // RUN, DATA // RUN), DATA // RUN // 100):
+        runs = random.Random(night).sample(range(8 * MIB // RUN, DATA // RUN), DATA // RUN // 100)
+        for run in runs:
             server.write_noise("vda", run * RUN, RUN)
         # cinder-backup changes the volume's state, to which a backup would give way. So they take turns.
         seconds, bytes, report = measured("backups", lambda: tresor("backup", "--item", name))
         ours.append((seconds, bytes))
         read.append(report["bytes_read"])
+        for_changes.append(report["bytes_read"] - checked(runs))
         theirs.append(measured("volumebackups", lambda: cinder_backup(volume, is_incremental=True))[:2])
     sh("lab", "stop", "cinder-backup")
     for tool, runs in ("Tresor", ours), ("cinder-backup", theirs):
         seconds, bytes = map(statistics.median, zip(*runs, strict=True))
         print(f"{tool}: a night takes {seconds:.1f} s, and stores {bytes / MIB:.1f} MiB")
-    print(f"Tresor reads {statistics.median(read) / MIB:.1f} MiB of {DATA // MIB} MiB, with its samples")
-    assert max(read) <= 0.02 * DATA + SAMPLES, read
+    total, changes = statistics.median(read) / MIB, statistics.median(for_changes) / MIB
+    print(f"Tresor reads {total:.1f} MiB of {DATA // MIB} MiB, and {changes:.1f} MiB without its checks")
+    assert max(for_changes) <= 0.02 * DATA, (read, for_changes)
