@@ -97,6 +97,7 @@ def failed_restores():
             refused = tresor(*restore, "--map", "flavor:tiny=huge", "--map", "network:lan=wan", "--dry-run")["refused"]
             assert all(lack in refused for lack in ("no flavor huge", "no network wan", "quota `instances`")), refused
             fails("quota `instances`", *restore)
+            assert "too long" in tresor("restore", name, "--provider", f"cloud:{'n' * 300}", "--dry-run")["refused"]
             fails("knows no kind colour", *restore, "--map", "colour:red=blue")
     finally:
         sh("openstack", "quota", "set", "--force", "--instances", "50", shop)

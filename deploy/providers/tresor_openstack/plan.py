@@ -10,6 +10,8 @@ from .machines import UNFINISHED_KEY
 from .saved import Saved, SavedDisk
 
 MAP_KINDS = ("flavor", "network", "project", "security-group", "volume-type")
+# The longest name that Nova and Cinder accept.
+NAME_MAX = 255
 
 
 @dataclass
@@ -111,7 +113,10 @@ class Planner:
             plan.warnings.append(f"server {plan.name} gets a new id, boots from a new volume, and is started by Nova")
             if plan.flavor.get("OS-FLV-EXT-DATA:ephemeral"):
                 plan.warnings.append("the flavor adds an empty ephemeral disk, and the old one becomes a volume")
-        self.check_name()
+        if max(map(len, [plan.name, *(volume["name"] for volume in plan.volumes.values())])) > NAME_MAX:
+            plan.problems.append(f"the name is too long: a server's or a volume's has at most {NAME_MAX} characters")
+        else:
+            self.check_name()
         self.check_quotas()
         plan.warnings += [
             f"the point has no {kind} {old}, so its map has no effect"
