@@ -489,6 +489,12 @@ impl<C: Channels> Coordinator for Client<C> {
         Ok(answer)
     }
 
+    async fn current_gateways(&self, lease: LeaseId) -> Result<Vec<v1::Helper>, CallError> {
+        let lease = wire::some_id(lease);
+        let message = v1::CurrentGatewaysRequest { lease };
+        one_try!(self, CALL, current_gateways(message)).map(|answer| answer.gateways)
+    }
+
     fn connections(&self) -> Connections {
         self.connections.clone()
     }

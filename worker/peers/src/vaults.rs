@@ -36,9 +36,10 @@ use tresor_vocabulary::values::TrafficTask;
 use tresor_worker_disk::unfinished::UnfinishedDisks;
 use tresor_worker_host::blocking::{alone, lock};
 use tresor_worker_lease::dial::TlsDial;
-use tresor_worker_lease::gateway::Gateways;
+use tresor_worker_lease::gateway::{Gateways, LeaderDiscovery};
 use tresor_worker_lease::job_error::JobError;
-use tresor_worker_lease::port::{LeaseVault, StoreSpace};
+use tresor_worker_lease::port::{Coordinator, LeaseVault, StoreSpace};
+use tresor_worker_lease::wire;
 use tresor_worker_pipeline::control::ControlError;
 use tresor_worker_pipeline::control::lists::LogLists;
 use tresor_worker_pipeline::files;
@@ -82,7 +83,7 @@ pub struct Vaults {
     looks: UnfinishedDiskProbe,
     cache: Arc<DiskCache>,
     /// Set for a member of a cluster.
-    pub(crate) dial: OnceLock<TlsDial>,
+    pub(crate) cluster: OnceLock<(TlsDial, Arc<dyn Coordinator>)>,
 }
 
 #[derive(Default)]
@@ -193,7 +194,7 @@ impl Vaults {
             metrics,
             looks: UnfinishedDiskProbe::default(),
             cache,
-            dial: OnceLock::new(),
+            cluster: OnceLock::new(),
         })
     }
 
@@ -386,8 +387,13 @@ impl Vaults {
         pace: &(dyn Fn(&str) -> ThrottleChain + Send + Sync),
         meter: &OnceLock<Meter>,
     ) -> Result<(JobVault, LeaseStores), JobError> {
-        let dial = self.dial.get().ok_or(JobError::Unable("through a gateway"))?;
-        let gateways = Gateways::new(dial.clone(), route);
+        let (dial, coordinator) = self.cluster.get().ok_or(JobError::Unable("through a gateway"))?;
+        // A preview has no lease, and is too short to outlive its gateways.
+        let discovery = wire::id_of(route.access.and_then(|access| access.lease)).map(|lease| {
+            let coordinator = Arc::clone(coordinator);
+            Arc::new(LeaderDiscovery { coordinator, lease }) as _
+        });
+        let gateways = Gateways::new(dial.clone(), route, discovery);
         let places = LeaseStores::One(gateways.store(&lease.url));
         let _ = meter.set(Meter::begin(places.counters()));
         let pace = |_: &str| pace("");

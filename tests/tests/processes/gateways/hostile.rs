@@ -33,8 +33,8 @@ use crate::processes::served::Served;
 const LIFE: Life = Life([6; 16]);
 
 /// The calls that answer the hostile worker. They concern only its own host and its own lease. The first one is open to anybody.
-const ANSWERED: &str = "Admin.BeginSignIn Agent.Beat Agent.CheckTargets Agent.Complete Agent.Fail Agent.Leave Agent.NextLease Agent.Points Agent.Register \
-    Agent.ReportHealth Agent.ReportLog Agent.ReportLook Agent.ReportMachines Agent.ReportProviders Agent.Watch \
+const ANSWERED: &str = "Admin.BeginSignIn Agent.Beat Agent.CheckTargets Agent.Complete Agent.CurrentGateways Agent.Fail Agent.Leave Agent.NextLease \
+    Agent.Points Agent.Register Agent.ReportHealth Agent.ReportLog Agent.ReportLook Agent.ReportMachines Agent.ReportProviders Agent.Watch \
     Gateway.Begin Gateway.Damage Gateway.Delay Gateway.Lookup Gateway.Pieces Gateway.Relocate Gateway.Survey Slots.Replace";
 
 /// What the test, and not the hostile worker, knows of the other host's point.
@@ -92,7 +92,7 @@ impl Hostile {
             revoked: Default::default(),
         };
         let route = lease.vault.gateways.as_deref().unwrap();
-        let gateways = Gateways::new(dial.clone(), route);
+        let gateways = Gateways::new(dial.clone(), route, None);
         let store = gateways.store("").backend;
         let ((header, hash), revisions) = read_header_and_keys(store.as_ref(), "").await.unwrap();
         let keys = open_keys_in(revisions, header.vault, &hash, &lease.vault.unlocks()[0])

@@ -101,6 +101,28 @@ fn a_source_worker_backs_up_deduplicates_and_restores_after_garbage_collection()
 }
 
 #[test]
+fn an_export_and_a_backup_go_on_with_a_gateway_that_their_leases_do_not_name() {
+    let mut cluster = Cluster::start_paced(1, Pace::Endless);
+    cluster.add_worker("g1");
+    cluster.add_source("hv1");
+    cluster.make_vault();
+    cluster.slots_are_whole();
+    let bytes = Random::seeded(1).bytes(8 << 20);
+    cluster.protect_on("web", "hv1", &bytes);
+    cluster.job_is(cluster.begin_backup("web"), "done");
+    let served = Served::start(&cluster, "web", "hv1");
+
+    cluster.kill("g1");
+    let backup = cluster.begin_backup("web");
+    cluster.job_is(backup, "running");
+    cluster.add_worker("g2");
+
+    served.assert_reads(&cluster, &bytes, 0);
+    assert_eq!(cluster.job_is(backup, "done").attempts.len(), 1);
+    assert_eq!(cluster.job(served.job).attempts.len(), 1);
+}
+
+#[test]
 #[ignore = "long tier"]
 fn long_no_job_fails_when_one_of_two_gateways_is_killed() {
     const LENGTH: usize = 100 << 20;

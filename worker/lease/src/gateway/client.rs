@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::OnceCell;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 use tresor_proto::trace;
@@ -19,6 +19,7 @@ use tresor_vocabulary::ids::{PointId, WorkerId};
 use tresor_vocabulary::pauses::{Backoff, BackoffBounds};
 use tresor_worker_host::blocking::lock;
 
+use super::discovery::GatewayDiscovery;
 use super::index::GatewayIndex;
 use super::pieces::GatewayPieces;
 use super::store::GatewayStore;
@@ -37,6 +38,8 @@ const PAUSES: BackoffBounds = BackoffBounds {
 /// A call has no deadline, because the gateway may wait for a limit or a slow store. It asks this often whether the gateway is alive.
 const PROBE_EVERY: Duration = Duration::from_secs(15);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The shortest time between two searches for other gateways, however many calls wait.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) type Client = GatewayClient<Channel>;
 
@@ -44,11 +47,37 @@ pub(super) type Client = GatewayClient<Channel>;
 pub struct Gateways {
     access: v1::GatewayAccess,
     dial: TlsDial,
+    list: Mutex<Arc<GatewayList>>,
+    discovery: Option<Arc<dyn GatewayDiscovery>>,
+    last_discovery: Mutex<Option<Instant>>,
+    counters: Arc<Counters>,
+    begun: OnceCell<Vec<PointId>>,
+}
+
+struct GatewayList {
     gateways: Vec<Gateway>,
     /// The gateway that answered last. Calls stay there, because it has the job's caches.
     current: AtomicUsize,
-    counters: Arc<Counters>,
-    begun: OnceCell<Vec<PointId>>,
+}
+
+impl GatewayList {
+    fn new(dial: &TlsDial, addresses: &[v1::Helper]) -> Arc<Self> {
+        let gateways = addresses.iter().filter_map(|address| {
+            Some(Gateway {
+                address: address.clone(),
+                shared: connect(dial, address)?,
+                idle: Mutex::default(),
+            })
+        });
+        Arc::new(Self {
+            gateways: gateways.collect(),
+            current: AtomicUsize::new(0),
+        })
+    }
+
+    fn has(&self, address: &v1::Helper) -> bool {
+        self.gateways.iter().any(|gateway| gateway.address == *address)
+    }
 }
 
 struct Gateway {
@@ -98,20 +127,14 @@ pub(super) fn backend_error(operation: &'static str, name: &str, error: CallErro
 }
 
 impl Gateways {
-    /// Connects on first use.
-    pub fn new(dial: TlsDial, route: &v1::GatewayRoute) -> Arc<Self> {
-        let gateways = route.gateways.iter().filter_map(|address| {
-            Some(Gateway {
-                address: address.clone(),
-                shared: connect(&dial, address)?,
-                idle: Mutex::default(),
-            })
-        });
+    /// Connects on first use. Without `discovery`, only the gateways of `route` are ever tried.
+    pub fn new(dial: TlsDial, route: &v1::GatewayRoute, discovery: Option<Arc<dyn GatewayDiscovery>>) -> Arc<Self> {
         Arc::new(Self {
             access: route.access.unwrap_or_default(),
-            gateways: gateways.collect(),
+            list: Mutex::new(GatewayList::new(&dial, &route.gateways)),
             dial,
-            current: AtomicUsize::new(0),
+            discovery,
+            last_discovery: Mutex::default(),
             counters: Arc::default(),
             begun: OnceCell::new(),
         })
@@ -201,14 +224,15 @@ impl Gateways {
     {
         let (mut backoff, mut failing_since, mut was_unclear) = (Backoff::new(PAUSES), None, false);
         loop {
-            let first = self.current.load(Ordering::Relaxed);
+            let list = Arc::clone(&lock(&self.list));
+            let first = list.current.load(Ordering::Relaxed);
             let (mut silence, mut refusal) = (None, None);
-            for number in (first..self.gateways.len()).chain(0..first) {
-                match self.try_at(&self.gateways[number], connection, &call).await {
+            for number in (first..list.gateways.len()).chain(0..first) {
+                match self.try_at(&list.gateways[number], connection, &call).await {
                     Err(error @ CallError::Unanswered(_)) => (was_unclear, silence) = (true, Some(error)),
                     Err(error) if is_of_one_gateway(&error) => refusal = Some(error),
                     result => {
-                        self.current.store(number, Ordering::Relaxed);
+                        list.current.store(number, Ordering::Relaxed);
                         return RetriedResult { result, was_unclear };
                     }
                 }
@@ -222,7 +246,31 @@ impl Gateways {
                     return RetriedResult { result, was_unclear };
                 }
             }
-            sleep(backoff.pause()).await;
+            // The search runs within the pause, so that a silent leader does not delay the next try at the known gateways.
+            let pause_end = Instant::now() + backoff.pause();
+            let _ = timeout_at(pause_end, self.discover()).await;
+            if Arc::ptr_eq(&list, &lock(&self.list)) {
+                sleep_until(pause_end).await;
+            }
+        }
+    }
+
+    /// Replaces the list if the cluster has a gateway or an address that the list lacks.
+    async fn discover(&self) {
+        let Some(discovery) = &self.discovery else { return };
+        {
+            let mut last = lock(&self.last_discovery);
+            if last.is_some_and(|last| last.elapsed() < DISCOVERY_INTERVAL) {
+                return;
+            }
+            *last = Some(Instant::now());
+        }
+        let current = discovery.current_gateways().await;
+        let (current, mut list) = (GatewayList::new(&self.dial, &current), lock(&self.list));
+        if !current.gateways.iter().all(|gateway| list.has(&gateway.address)) {
+            let names = Vec::from_iter(current.gateways.iter().map(|gateway| &gateway.address.name));
+            tracing::info!(gateways = ?names, "no gateway answers, so the job tries the current ones");
+            *list = current;
         }
     }
 

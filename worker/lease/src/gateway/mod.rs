@@ -7,9 +7,11 @@
 //! ```
 
 mod client;
+mod discovery;
 mod index;
 mod pieces;
 mod store;
 pub mod wire;
 
 pub use client::Gateways;
+pub use discovery::{GatewayDiscovery, LeaderDiscovery};

@@ -140,6 +140,12 @@ pub trait Coordinator: Send + Sync + 'static {
         Err(CallError::no_sources())
     }
 
+    /// The gateways that the lease of this source worker would get now.
+    #[doc(hidden)]
+    async fn current_gateways(&self, _: LeaseId) -> Result<Vec<v1::Helper>, CallError> {
+        Err(CallError::no_sources())
+    }
+
     /// Reports the attempt of a source worker, whose points this gateway has checked.
     #[doc(hidden)]
     async fn complete_for_source(&self, _: v1::CompleteRequest) -> Result<(), CallError> {

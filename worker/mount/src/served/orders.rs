@@ -46,10 +46,26 @@ pub struct Access {
 pub struct Route {
     job: u64,
     epoch: u64,
-    /// The id, name and address of each.
-    gateways: Vec<(u64, String, String)>,
+    gateways: Vec<WireGateway>,
     /// The directory with the worker's identity.
     pub(super) identity: PathBuf,
+}
+
+/// The id, name and address of a gateway.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct WireGateway(u64, String, String);
+
+impl From<v1::Helper> for WireGateway {
+    fn from(gateway: v1::Helper) -> Self {
+        Self(gateway.worker, gateway.name, gateway.serves)
+    }
+}
+
+impl WireGateway {
+    pub(super) fn message(&self) -> v1::Helper {
+        let Self(worker, name, serves) = self.clone();
+        v1::Helper { worker, name, serves }
+    }
 }
 
 impl Route {
@@ -59,22 +75,19 @@ impl Route {
         Self {
             job: lease.job,
             epoch: lease.epoch,
-            gateways: gateways.map(|one| (one.worker, one.name, one.serves)).collect(),
+            gateways: gateways.map(WireGateway::from).collect(),
             identity,
         }
     }
 
     pub(super) fn message(&self) -> v1::GatewayRoute {
         let (job, epoch) = (self.job, self.epoch);
-        let gateways = self.gateways.iter().cloned();
         v1::GatewayRoute {
             access: Some(v1::GatewayAccess {
                 lease: Some(v1::LeaseId { job, epoch }),
                 look: 0,
             }),
-            gateways: gateways
-                .map(|(worker, name, serves)| v1::Helper { worker, name, serves })
-                .collect(),
+            gateways: self.gateways.iter().map(WireGateway::message).collect(),
         }
     }
 }

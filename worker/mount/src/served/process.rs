@@ -194,7 +194,7 @@ async fn renew(
         let mut backoff = Backoff::new(PAUSES);
         // Stop retrying when another worker sends newer access.
         while !access.has_changed().unwrap_or(true) {
-            match open_point(orders, &now, stores).await {
+            match open_point(orders, &now, stores, asking).await {
                 Ok((vault, _)) => {
                     let reader = super::reader(&vault, Some(asking));
                     disks.iter().for_each(|disk| disk.read_with(Arc::clone(&reader)));
@@ -263,18 +263,23 @@ fn bind_as_owner(path: &Path, group: Option<u32>) -> io::Result<UnixListener> {
 
 type Failed = Box<dyn std::error::Error + Send + Sync>;
 
-async fn gateways_of(route: &Route) -> Result<Arc<Gateways>, Failed> {
+async fn gateways_of(route: &Route, asking: &Arc<WorkerRequests>) -> Result<Arc<Gateways>, Failed> {
     let identity = of_folder(&route.identity).await?.ok_or("the worker has no identity")?;
     let dial = TlsDial {
         identity: SharedIdentity::new(identity),
         revoked: Revoked::default(),
     };
-    Ok(Gateways::new(dial, &route.message()))
+    Ok(Gateways::new(dial, &route.message(), Some(Arc::clone(asking) as _)))
 }
 
-async fn open_point(orders: &Orders, access: &Access, stores: &dyn Stores) -> Result<(Arc<Vault>, Manifest), Failed> {
+async fn open_point(
+    orders: &Orders,
+    access: &Access,
+    stores: &dyn Stores,
+    asking: &Arc<WorkerRequests>,
+) -> Result<(Arc<Vault>, Manifest), Failed> {
     let gateways = match &access.route {
-        Some(route) => Some(gateways_of(route).await?),
+        Some(route) => Some(gateways_of(route, asking).await?),
         None => None,
     };
     let objects = Objects::to_read(&access.stores, access.main, |url| match &gateways {
@@ -296,7 +301,7 @@ async fn open_point(orders: &Orders, access: &Access, stores: &dyn Stores) -> Re
 }
 
 async fn begin(orders: &Orders, stores: &dyn Stores, asking: &Arc<WorkerRequests>) -> Result<StartedExport, Failed> {
-    let (vault, point) = open_point(orders, &orders.access, stores).await?;
+    let (vault, point) = open_point(orders, &orders.access, stores, asking).await?;
     let (server, disks) = super::open(&vault, &point, &orders.disks, &orders.traces, Some(asking)).await?;
     let begun = |served, listener, trusted| StartedExport {
         open: RunningExport { disks: served, server },
@@ -443,6 +448,7 @@ impl Process {
             while let Some(said) = lines::read::<WorkerReply>(reader).await? {
                 match said {
                     WorkerReply::Places(places) => self.asking.answered(places),
+                    WorkerReply::Gateways(gateways) => self.asking.found_gateways(gateways),
                     WorkerReply::Access(access) => drop(self.access.send_replace(Some(access))),
                 }
             }

@@ -9,12 +9,14 @@ use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWrite;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tresor_proto::v1;
 use tresor_storage::ids::{ChunkId, Location, PackId};
 use tresor_storage::index::{ChunkIndex, IndexError, IndexSession, LookupResult};
 use tresor_vocabulary::failure::Kind;
 use tresor_worker_lease::detached::lines;
+use tresor_worker_lease::gateway::GatewayDiscovery;
 
-use super::orders::Access;
+use super::orders::{Access, WireGateway};
 
 /// How long a client waits for an answer, and how long the answer is cached.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
@@ -30,6 +32,8 @@ pub enum ExportRequest {
     Where(Vec<[u8; 32]>),
     /// Send the vault's current keys and stores. The worker ends its attempt, because the next attempt has them.
     Access,
+    /// Ask the leader for the current gateways, because none of the known ones answers.
+    Gateways,
 }
 
 /// A worker's message to the process after the initial exchange.
@@ -37,6 +41,7 @@ pub enum ExportRequest {
 pub enum WorkerReply {
     Places(Vec<([u8; 32], Option<WireLocation>)>),
     Access(Access),
+    Gateways(Vec<WireGateway>),
 }
 
 /// A serialized `Location`: the pack's writer, then pack number, frame offset, frame length and position in the frame.
@@ -68,6 +73,10 @@ struct PendingRequests {
     found: BTreeMap<ChunkId, (Instant, Option<Location>)>,
     /// When access was last requested, and how many times.
     access: Option<(Instant, u64)>,
+    /// How many times the gateways were requested.
+    gateway_requests: u64,
+    /// An answer that nobody has taken yet.
+    gateways: Option<Vec<WireGateway>>,
 }
 
 /// The process's pending requests.
@@ -105,20 +114,28 @@ impl WorkerRequests {
         });
     }
 
+    pub(super) fn found_gateways(&self, gateways: Vec<WireGateway>) {
+        self.0.send_modify(|open| open.gateways = Some(gateways));
+    }
+
     /// Forwards requests to a worker until it disconnects.
     pub(super) async fn ask(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
         let mut open = self.0.subscribe();
         let times = |open: &PendingRequests| open.access.map_or(0, |(_, times)| times);
         // A worker that has just connected sends the access without being asked.
         let mut access = times(&open.borrow());
+        let mut gateway_requests = open.borrow().gateway_requests;
         let mut asked = BTreeSet::new();
         loop {
-            let (wanted, now) = {
+            let (wanted, now, gateway_requests_now) = {
                 let open = open.borrow_and_update();
-                (open.wanted.clone(), times(&open))
+                (open.wanted.clone(), times(&open), open.gateway_requests)
             };
             if std::mem::replace(&mut access, now) != now {
                 lines::write(to, &ExportRequest::Access).await?;
+            }
+            if std::mem::replace(&mut gateway_requests, gateway_requests_now) != gateway_requests_now {
+                lines::write(to, &ExportRequest::Gateways).await?;
             }
             let new: Vec<[u8; 32]> = wanted.difference(&asked).map(|id| id.0).collect();
             for some in new.chunks(ASKED_MAX) {
@@ -129,6 +146,18 @@ impl WorkerRequests {
                 return Ok(());
             }
         }
+    }
+}
+
+#[async_trait]
+impl GatewayDiscovery for WorkerRequests {
+    /// Waits while no worker is connected. An answer that comes after its caller has given up serves the next caller.
+    async fn current_gateways(&self) -> Vec<v1::Helper> {
+        self.0.send_modify(|open| open.gateway_requests += 1);
+        let _ = self.0.subscribe().wait_for(|open| open.gateways.is_some()).await;
+        let mut found = None;
+        self.0.send_modify(|open| found = open.gateways.take());
+        found.iter().flatten().map(WireGateway::message).collect()
     }
 }
 

@@ -127,7 +127,7 @@ impl Slots {
             revoked: revoked.clone(),
         };
         // A process starts its slots once.
-        let _ = works.vaults.dial.set(dial.clone());
+        let _ = works.vaults.cluster.set((dial.clone(), Arc::clone(&works.coordinator)));
         let peers = Arc::new(Peers::new(me, owner.clone(), Box::new(dial.clone())));
         let (sender, receiver) = tokio::sync::watch::channel(SlotMapView::default());
         let kept = Arc::new(LastIncarnation::open(&folder));

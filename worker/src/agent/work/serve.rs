@@ -2,6 +2,7 @@
 
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -10,8 +11,9 @@ use tresor_proto::v1;
 use tresor_storage::ids::ChunkId;
 use tresor_vocabulary::causes::chain;
 use tresor_worker_hypervisor::processes::{Process, ProcessCommand};
+use tresor_worker_lease::gateway::{GatewayDiscovery as _, LeaderDiscovery};
 use tresor_worker_mount::served::client::Client;
-use tresor_worker_mount::served::orders::{Access, Listen, Orders, Route};
+use tresor_worker_mount::served::orders::{Access, Listen, Orders, Route, WireGateway};
 use tresor_worker_mount::served::process::{LOAN_END, REMOVED};
 use tresor_worker_mount::served::worker_requests::{ExportRequest, WireLocation, WorkerReply};
 use tresor_worker_pipeline::control::manifests::read_logged;
@@ -176,6 +178,14 @@ impl<'a> PointServer<'a> {
         while let Some(question) = client.asked().await {
             match question {
                 ExportRequest::Access => self.job.stop.stop(StopCause::Renewed),
+                ExportRequest::Gateways => {
+                    let discovery = LeaderDiscovery {
+                        coordinator: Arc::clone(&self.job.coordinator),
+                        lease: self.job.lease.id,
+                    };
+                    let gateways = discovery.current_gateways().await.into_iter().map(WireGateway::from);
+                    client.say(&WorkerReply::Gateways(gateways.collect())).await;
+                }
                 ExportRequest::Where(ids) => {
                     let ids: Vec<ChunkId> = ids.into_iter().map(ChunkId).collect();
                     match self.find(&ids).await {

@@ -55,7 +55,7 @@ pub(super) async fn run(job: &Job, work: &SweepWork) -> Result<AttemptSuccess, J
         Err(error) if may_evict && error.kind() == Kind::Full => {}
         done => return done,
     }
-    let (engine, _) = engine(job, &vault, true, None).await?;
+    let (engine, _) = Box::pin(engine(job, &vault, true, None)).await?;
     // Keep each store's newest pack, because a store without it looks rolled back.
     let newest = job.lease.vault.stores.iter().filter_map(|store| store.last).collect();
     let has_evicted = job
@@ -84,7 +84,7 @@ async fn part(job: &Job, vault: &JobVault, work: &SweepWork) -> Result<AttemptSu
         .await?;
     let work = &within(work, room);
     let asks_index = matches!(work.step, SweepStep::Alone | SweepStep::Mark | SweepStep::Move);
-    let (engine, routed) = engine(job, vault, asks_index, room).await?;
+    let (engine, routed) = Box::pin(engine(job, vault, asks_index, room)).await?;
     job.enter(match work.step {
         SweepStep::Delete => Stage::Deleting,
         _ => Stage::Sweeping,

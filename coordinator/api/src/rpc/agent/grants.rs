@@ -29,6 +29,14 @@ pub(super) fn addresses(state: &State, workers: Vec<WorkerId>) -> Vec<v1::Helper
     workers.into_iter().filter_map(address).collect()
 }
 
+/// The stores that the gateways of a job must reach.
+pub(super) fn stores_needed_by(work: &Work) -> StoreRequirement {
+    match work.writes_packs() {
+        true => StoreRequirement::Written,
+        false => StoreRequirement::Any,
+    }
+}
+
 impl AgentService {
     /// Replaces the stores in a source worker's vault by its gateways.
     pub(super) fn route(
@@ -48,6 +56,28 @@ impl AgentService {
             access: Some(access),
             gateways: addresses(state, chosen),
         });
+    }
+
+    /// Chooses the gateways of a lease again. Only a source worker that may use that lease at a gateway gets an answer.
+    pub(super) async fn current_gateways(
+        &self,
+        source: WorkerId,
+        request: v1::CurrentGatewaysRequest,
+    ) -> Answer<v1::CurrentGatewaysResponse> {
+        let (id, epoch) = report_parsing::lease_id(request.lease.as_ref())?;
+        self.services.handle.barrier().await?;
+        self.services.handle.read(|state| {
+            if !state.is_source(source) {
+                return Err(denied(format!("worker {source} is no source worker")));
+            }
+            grant_of_lease(state, source, (id, epoch), self.services.now(state))?;
+            let job = &found(state.jobs().get(&id), "job", id)?.spec;
+            let (needs, now_ms) = (stores_needed_by(&job.work), self.services.clock.monotonic_ms());
+            let chosen = gateways(state, &self.services.known(), (job.vault, needs), epoch.0, now_ms);
+            Ok(v1::CurrentGatewaysResponse {
+                gateways: addresses(state, chosen),
+            })
+        })
     }
 
     /// Prepares a probe for its worker. A probe that exceeds the worker's trust is answered here instead.

@@ -225,6 +225,7 @@ calls! {
     Trusted: renew_slots(RenewSlotsRequest) -> v1::RenewSlotsResponse;
     Trusted: lease_of(LeaseOfRequest) -> v1::LeaseOfResponse;
     Trusted: source_grant(SourceGrantRequest) -> v1::SourceGrantResponse, with connections;
+    All: current_gateways(CurrentGatewaysRequest) -> v1::CurrentGatewaysResponse;
     All: report_machines(ReportMachinesRequest) -> v1::ReportMachinesResponse;
     All: confirm_source(ConfirmSourceRequest) -> v1::ConfirmSourceResponse;
     All: report_providers(ReportProvidersRequest) -> v1::ReportProvidersResponse;

@@ -10,7 +10,7 @@ use tresor_coordinator_leader::stalls;
 use tresor_coordinator_leader::{placement, relays};
 use tresor_coordinator_node::node::NodeError;
 use tresor_coordinator_state::State;
-use tresor_coordinator_state::command::{Command, StoreRequirement, Work};
+use tresor_coordinator_state::command::{Command, Work};
 use tresor_coordinator_state::entry::Actor;
 use tresor_coordinator_state::limits::LimitSubject;
 use tresor_coordinator_state::reply::Reply;
@@ -273,11 +273,7 @@ impl AgentService {
                     lease: message.id,
                     look: 0,
                 };
-                let needs = match row.spec.work.writes_packs() {
-                    true => StoreRequirement::Written,
-                    false => StoreRequirement::Any,
-                };
-                self.route(state, vault, needs, access);
+                self.route(state, vault, super::grants::stores_needed_by(&row.spec.work), access);
             }
             if let (Some(v1::lease::Work::Claim(work)), Some(row)) = (&mut message.work, state.jobs().get(&job)) {
                 let vault = row.spec.vault;
