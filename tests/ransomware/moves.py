@@ -127,13 +127,16 @@ class Protected:
         self.is_inherited = found["two-person rule"] == "delay"
 
 
-def moves_of_one_owner(it, first, second):
+def moves_of_one_store(it):
     approved("vault", "key", "rotate", "--compromised")
     it.check("key change")
     approved("vault", "upgrade", "main", "--yes")
     it.check("format upgrade")
     approved("vault", "sweep", "--now", "--yes")
     it.check("repack")
+
+
+def moves_between_stores(it, first, second):
     approved("vault", "store", "add", "main", second, "--role", "follows", "--yes")
     approved("vault", "store", "drain", "main", 1)
     it.back_up((4096, text(4096)))
@@ -158,7 +161,8 @@ def home():
     tresor("vault", "recovery-kit", "main", "--out", "kit")
     it = Protected(has_locks=False)
     tresor("vault", "seed", first, third)
-    moves_of_one_owner(it, first, second)
+    moves_of_one_store(it)
+    moves_between_stores(it, first, second)
     approved("vault", "store", "remove", "main", 0)
     it.check("store removal")
     take_over("next", second)
@@ -271,8 +275,11 @@ def long_cluster():
     first, second = "s3://vaults/main", "s3://vaults/second"
     processes = managed_cluster(first)
     it = Protected(has_locks=True)
-    moves_of_one_owner(it, first, second)
+    moves_of_one_store(it)
+    # A later catalogue names both stores, and the seed's owner would inherit them.
+    await_catalogue()
     tresor("vault", "seed", first, "s3://vaults/third")
+    moves_between_stores(it, first, second)
     tresor("cluster", "backup", "cluster.backup")
     await_catalogue()
     stop(processes)
