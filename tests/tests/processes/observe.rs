@@ -515,8 +515,15 @@ fn damage_packs(cluster: &Cluster) {
 /// Every panel has something to show, and an expression with a zero behind it gives something without that, too.
 fn panels_show_something(cluster: &Cluster, prometheus: &Prometheus, questions: &[(String, String)]) {
     let is_empty = |expression: &str| prometheus.ask(expression).is_none_or(|series| series.is_empty());
-    let empty: Vec<_> = questions.iter().filter(|(_, asked)| is_empty(asked)).collect();
-    assert!(empty.is_empty(), "panels that show nothing: {empty:#?}");
+    // The series of a busy process are missing for a second whenever it misses a scrape.
+    let (began, mut empty) = (Instant::now(), Vec::from_iter(questions));
+    while !empty.is_empty() {
+        assert!(
+            began.elapsed() < limit(PATIENCE),
+            "panels that show nothing: {empty:#?}"
+        );
+        empty.retain(|(_, asked)| is_empty(asked));
+    }
 
     let all = questions.iter().map(|(_, asked)| asked.as_str());
     let mut silent: Vec<&str> = all.filter(|asked| without_fallback(asked) != *asked).collect();
