@@ -27,7 +27,12 @@ class Chromium:
         return self.call("Runtime.evaluate", expression=code).get("result", {}).get("value")
 
     def reads(self, text):
-        until(f"the page shows {text}", lambda: text in (self.eval("document.body.innerText") or ""))
+        loaded_text = "document.readyState === 'complete' ? document.body.innerText : ''"
+        try:
+            until(f"the page shows {text}", lambda: text in (self.eval(loaded_text) or ""))
+        except AssertionError as error:
+            error.add_note(f"{self.eval('location.href')} shows: {self.eval('document.body.innerText')}")
+            raise
 
     def click(self, text):
         self.reads(text)
