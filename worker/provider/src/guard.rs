@@ -25,7 +25,7 @@ use tresor_worker_lease::detached::lines;
 use tresor_worker_lease::port::machine::Hook;
 
 use crate::config::{Config, RBD};
-use crate::protocol::{LINE_MAX, ProviderError, Request, Result, VERSION};
+use crate::protocol::{LINE_MAX, ProviderError, Request, RestoreTerms, Result, VERSION};
 
 /// How long a provider may clean up, unless its timeout is shorter.
 pub(crate) const CLEANUP_MAX: Duration = Duration::from_secs(100);
@@ -41,6 +41,8 @@ const LOG_LINE_MAX: u64 = 64 << 10;
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Call {
     Request(Box<Request>, Option<Hook>),
+    /// The request `create`, with the terms for which the released [`Request::Create`] has no field.
+    Create(Box<Request>, RestoreTerms),
     /// Kills the provider without a cleanup, for `provider check`.
     Kill,
 }
@@ -175,22 +177,31 @@ impl Process {
                 () = self.stop.cancelled() => return Ok(()),
                 _ = self.child.wait() => return Err(self.exit_error().await),
             };
-            let Call::Request(request, hook) = call else {
-                return Ok(self.child.kill().await?);
+            let (request, hook, terms) = match call {
+                Call::Request(request, hook) => (request, hook, None),
+                Call::Create(request, terms) => (request, None, Some(terms)),
+                Call::Kill => return Ok(self.child.kill().await?),
             };
             answer = match (&*request, hook) {
                 // ◆ Settings come only from root's file.
                 (Request::Hello { .. }, _) => return Err(ProviderError::invalid("only the guard sends hello")),
                 (Request::Begin { machine, .. }, Some(hook)) => self.begin(&request, machine, hooks, &hook).await?,
-                _ => self.ask(&request).await?,
+                _ => self.ask_with(&request, terms.as_ref()).await?,
             };
         }
     }
 
     /// The outer error ends the provider. The inner one is its own answer.
     async fn ask(&mut self, request: &Request) -> Result<Result<Value>> {
+        self.ask_with(request, None).await
+    }
+
+    async fn ask_with(&mut self, request: &Request, terms: Option<&RestoreTerms>) -> Result<Result<Value>> {
         self.calls += 1;
         let (mut message, mut line, limit) = (json!(request), Vec::new(), self.config.timeout());
+        if let (Value::Object(fields), Value::Object(terms)) = (&mut message, json!(terms)) {
+            fields.extend(terms);
+        }
         message["id"] = json!(self.calls);
         let exchange = async {
             lines::write(&mut self.input, &message).await?;

@@ -50,12 +50,11 @@ pub enum Request {
         offset: u64,
     },
     End,
+    /// Its message also has the fields of [`RestoreTerms`].
     Create {
         name: String,
         disks: Vec<NewDisk>,
         files: BTreeMap<String, PathBuf>,
-        #[serde(flatten)]
-        terms: RestoreTerms,
     },
     Plan {
         name: String,

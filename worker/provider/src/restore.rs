@@ -105,17 +105,12 @@ impl NewMachine {
             return Err(invalid(String::from("it cannot restore")).with_hint("restore the disks to files with --to"));
         }
         let files = self.write_files(spec).await?;
-        let targets: Vec<Target> = session
-            .get(
-                "disks",
-                Request::Create {
-                    name: name.to_owned(),
-                    disks: disks.clone(),
-                    files,
-                    terms: spec.terms.clone(),
-                },
-            )
-            .await?;
+        let request = Request::Create {
+            name: name.to_owned(),
+            disks: disks.clone(),
+            files,
+        };
+        let targets: Vec<Target> = session.create(request, spec.terms.clone()).await?;
         for disk in disks {
             let target = targets
                 .iter()

@@ -21,7 +21,7 @@ use tresor_worker_lease::port::machine::Hook;
 
 use crate::config::Config;
 use crate::guard::{CLEANUP_MAX, Call, Event};
-use crate::protocol::{LINE_MAX, ListedMachine, ProviderError, RangeKind, Request, Result, VERSION};
+use crate::protocol::{LINE_MAX, ListedMachine, ProviderError, RangeKind, Request, RestoreTerms, Result, VERSION};
 use crate::trust;
 
 /// The most ranges and answers for one disk. A full read is cheaper than more.
@@ -123,18 +123,27 @@ impl Session {
     }
 
     pub(crate) async fn call_with(&self, request: Request, hook: Option<Hook>) -> Result<Value> {
+        self.exchange(Call::Request(Box::new(request), hook)).await
+    }
+
+    /// Sends `create` with its terms, and returns the answer's disks.
+    pub(crate) async fn create<T: DeserializeOwned>(&self, request: Request, terms: RestoreTerms) -> Result<T> {
+        let answer = self.exchange(Call::Create(Box::new(request), terms)).await?;
+        self.parse("disks", &answer["disks"])
+    }
+
+    async fn exchange(&self, call: Call) -> Result<Value> {
         let mut link = self.link.lock().await;
         if std::mem::replace(&mut link.is_pending, true) {
             let _ = self.failure.set(ProviderError::retry("an earlier call was cancelled"));
         }
         self.check_alive()?;
-        let limit = self.timeout + hook.as_ref().map_or(Duration::ZERO, |hook| 2 * hook.limit);
+        let limit = match &call {
+            Call::Request(_, Some(hook)) => self.timeout + 2 * hook.limit,
+            _ => self.timeout,
+        };
         // If the write fails, the reader has the better reason.
-        let _ = timeout(
-            limit,
-            lines::write(&mut link.writer, &Call::Request(Box::new(request), hook)),
-        )
-        .await;
+        let _ = timeout(limit, lines::write(&mut link.writer, &call)).await;
         self.answer(&mut link, limit).await
     }
 
