@@ -82,6 +82,7 @@ def failures():
     fault("none")
     tresor("restore", "web", "--provider", "ex:copy")
     assert sorted(os.listdir("machines")) == ["copy", "fault", "web"]
+    assert json.loads(Path("create.json").read_text()).keys() >= {"name", "owner", "maps", "keeps_name", "is_partial", "job"}
 
 
 def hook():

@@ -17,6 +17,8 @@ class Faulty(example["Example"]):
     def answer(self, request):
         if request["verb"] == "hello":
             self.fault = Path(request["settings"]["directory"], "fault").read_text()
+        if request["verb"] == "create":
+            (self.directory.parent / "create.json").write_text(json.dumps(request))
         answer = super().answer(request)
         how, _, verb = self.fault.partition(" ")
         if verb == request["verb"]:
