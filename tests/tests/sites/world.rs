@@ -127,8 +127,9 @@ impl World {
                 wait.tick(status).await;
             }
         }
+        // A plan replicates at each multiple of `every` since 1970. A century keeps such a point out of all tests.
         let toml = format!(
-            "name = 'shop'\nvault = 'main'\nsites = ['a', 'b']\nevery = '4h'\n[[storage]]\na = {:?}\nb = {:?}\n\
+            "name = 'shop'\nvault = 'main'\nsites = ['a', 'b']\nevery = '36500d'\n[[storage]]\na = {:?}\nb = {:?}\n\
              [[step]]\nstart = ['db']\nreplica = {has_replica}\n{steps}",
             a.host.folder(),
             b.host.folder()
