@@ -29,6 +29,7 @@ await() {
 as() { setpriv --reuid "$1" --regid "$1" --init-groups env "HOME=/var/lib/$1" "${@:2}"; }
 listens() { ss -Hltn "sport = $1" | grep -q .; }
 has_rows() { [ "$(mariadb -Ne "select count(*) from $2")" -ge "$1" ]; }
+has_pools() { [ "$(openstack volume backend pool list -f value | wc -l)" -ge "$1" ]; }
 
 on() {
     if [ "$1" = cloud ]; then
@@ -390,6 +391,8 @@ boot() {
     step restart_compute node2
     wait $!
     await "Neutron's agents" has_rows 2 neutron.agents
+    # A scheduler that starts after the back ends knows them only from their next report, a minute later.
+    await "Cinder's back ends" has_pools 2
     step make_examples
     echo "$SECONDS s: the cloud is up"
 }
