@@ -2,6 +2,7 @@
 
 mod calls;
 mod hostile;
+mod silence;
 
 use super::cluster::{Cluster, Pace, Place};
 use super::program::until;

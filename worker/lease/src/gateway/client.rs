@@ -229,7 +229,11 @@ impl Gateways {
             let (mut silence, mut refusal) = (None, None);
             for number in (first..list.gateways.len()).chain(0..first) {
                 match self.try_at(&list.gateways[number], connection, &call).await {
-                    Err(error @ CallError::Unanswered(_)) => (was_unclear, silence) = (true, Some(error)),
+                    Err(error @ CallError::Unanswered(_)) => {
+                        was_unclear = true;
+                        // The first is the gateway in use. The last may have been offline for long.
+                        silence.get_or_insert(error);
+                    }
                     Err(error) if is_of_one_gateway(&error) => refusal = Some(error),
                     result => {
                         list.current.store(number, Ordering::Relaxed);
