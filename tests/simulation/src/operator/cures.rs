@@ -1,17 +1,19 @@
 //! The end of each story. Once the faults end and the cures are followed, all items become safe, all jobs end, and garbage is freed.
 
+use jiff::Timestamp;
 use tresor_proto::v1;
 use tresor_storage::vault::names;
 use tresor_vocabulary::level::Level;
 use tresor_vocabulary::values::{ConditionReason as Reason, ConditionState, JobState, LockCheck, StoreState};
 
-use super::{Operator, accepted, ask};
+use super::{HOUR_MS, Operator, accepted, ask};
 use crate::cluster::{WORKERS, idempotency_key};
 use crate::guests::ITEMS;
 use crate::oracle::MAIN;
 use crate::oracle::restore::Reading;
 use crate::trace;
 use crate::verdict::{Failure, Promise};
+use crate::world::system::wall;
 
 /// One cure may uncover the next problem. Each round takes a day.
 const CURE_ROUNDS: usize = 6;
@@ -358,10 +360,26 @@ impl Operator<'_> {
             let earlier = std::mem::replace(&mut open, self.open_jobs());
             open.retain(|job| earlier.iter().any(|earlier| earlier.id == job.id));
         }
+        if !open.is_empty() {
+            self.await_next_attempts(&open)?;
+            let earlier = std::mem::replace(&mut open, self.open_jobs());
+            open.retain(|job| earlier.iter().any(|earlier| earlier.id == job.id));
+        }
         match open.first() {
             Some(job) => Err(Promise::JobsEnd.broken(format!("job {} ({}) stays open: {}", job.id, job.kind, job.why))),
             None => Ok(()),
         }
+    }
+
+    /// Lets the backoff of these jobs pass without a jump. After a jump, a retry and the vault's catalogue are due at once.
+    /// A backup that loses this race needs another attempt, and the next jump would repeat the race.
+    fn await_next_attempts(&mut self, jobs: &[v1::Job]) -> Result<(), Failure> {
+        let due = jobs.iter().filter_map(|job| job.not_before.parse::<Timestamp>().ok());
+        let wait_ms = due
+            .max()
+            .map_or(0, |due| due.as_millisecond() - wall().as_millisecond());
+        self.world.run_for(u64::try_from(wait_ms).unwrap_or(0).min(HOUR_MS));
+        self.settle()
     }
 
     pub(super) fn open_jobs(&mut self) -> Vec<v1::Job> {
